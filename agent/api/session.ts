@@ -4,6 +4,7 @@
 import type { PendingStep } from "./adoption.ts";
 import type { GivenChallenge, GivenCredential } from "./credentials.ts";
 import type { DecisionAnswer } from "./decisions.ts";
+import type { DeltaMessage, PacksMessage } from "./deltas.ts";
 import type { EdgeReport } from "./edges.ts";
 import type { GossipView } from "./gossip.ts";
 import type { RolloutReport, RolloutStatus } from "./rollout-status.ts";
@@ -186,7 +187,7 @@ export type AgentMessage =
       /** What this agent can enforce: `APIVERSION/KIND`, `KIND.FIELD` and `KIND.FIELD=WORD` (policy/enforced-fields.ts). In one list,
        *  because a server of 0.1.0 refuses a hello with a field that it does not know. 0.1.0 names kinds only. */
       readonly runs: readonly string[];
-      /** What it already has, so that a resume sends only what is missing. */
+      /** What it already has, so that a resume sends only what is missing. With SPEAKS_CHUNKS, `units` names chunks. */
       readonly epoch: number;
       readonly version: number;
       readonly units: readonly string[];
@@ -219,6 +220,9 @@ export type ServerMessage =
   /** Units the agent lacks come first, in one or more `units` messages; the manifest makes them count. */
   | { readonly type: "units"; readonly units: readonly Unit[] }
   | { readonly type: "manifest"; readonly manifest: SignedManifest }
+  /** Instead of those two, to agents that speak it; see deltas.ts. */
+  | PacksMessage
+  | DeltaMessage
   /** At any time, to agents that speak it; replaces what was said before. */
   | { readonly type: "gossip"; readonly gossip: GossipView }
   /** To agents that speak it, before the version that needs them. All that the host is to have, in one or more messages. */

@@ -126,6 +126,8 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
         const { verifyManifest } = await import("./manifest.ts"); // ASN.1: not at the start
         return verifyManifest(signed, host.host, trust, deps.clock.wallMs());
       },
+      verifySigned: async (signed) =>
+        (await import("./manifest.ts")).verifySigned(signed, trust, deps.clock.wallMs()),
     },
   );
   const addresses = new OwnAddresses({

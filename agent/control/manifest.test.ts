@@ -1,4 +1,5 @@
 import { beforeAll, expect, test } from "bun:test";
+import { UNITS_MAX } from "../api/deltas.ts";
 import type { SignedManifest } from "../api/session.ts";
 import { hostIdentity, serverIdentity } from "../api/spiffe.ts";
 import { openSigningKey, signText } from "../pki/signature.ts";
@@ -10,7 +11,7 @@ import {
   issueCertificate,
   readCsr,
 } from "../pki/x509.ts";
-import { MANIFEST_UNITS_MAX, parseManifest, verifyManifest } from "./manifest.ts";
+import { parseManifest, verifyManifest } from "./manifest.ts";
 import { serverTls, uriIn } from "./server-tls.ts";
 
 const NOW = 1_800_000_000_000;
@@ -87,7 +88,7 @@ test("a payload of another form is no manifest", () => {
   ]) {
     expect(parseManifest(JSON.stringify({ ...MANIFEST, ...change }))).toBeUndefined();
   }
-  const units = Array.from({ length: MANIFEST_UNITS_MAX + 1 }, () => "a".repeat(64));
+  const units = Array.from({ length: UNITS_MAX + 1 }, () => "a".repeat(64));
   expect(parseManifest(JSON.stringify({ ...MANIFEST, units }))).toBeUndefined();
   expect(parseManifest("rubbish")).toBeUndefined();
   expect(parseManifest("null")).toBeUndefined();

@@ -1,14 +1,12 @@
 // Whether a manifest may be believed: signed by the config server's own identity, under the trust domain's roots, for this host.
+import { UNITS_MAX } from "../api/deltas.ts";
 import type { Manifest, SignedManifest } from "../api/session.ts";
 import { serverIdentity } from "../api/spiffe.ts";
 import { err, ok, type Result } from "../base/result.ts";
 import { isSignedBy } from "../pki/signature.ts";
 import type { TrustRoots } from "../pki/trust-bundle.ts";
 import { verifyChain } from "../pki/verify-chain.ts";
-
-/** As many as a server sends to one host. */
-export const MANIFEST_UNITS_MAX = 25_000;
-const HASH = /^[0-9a-f]{64}$/;
+import { isCount, isHash, isList } from "./delta-reader.ts";
 
 /** Err says which rule did not hold. Time is an argument: what lies on disk was checked when it came. */
 export async function verifyManifest(
@@ -17,6 +15,20 @@ export async function verifyManifest(
   trust: TrustRoots,
   nowMs: number,
 ): Promise<Result<Manifest, string>> {
+  const payload = await verifySigned(signed, trust, nowMs);
+  if (!payload.ok) return payload;
+  const manifest = parseManifest(payload.value);
+  if (manifest === undefined) return err("the manifest is not of a form this agent knows");
+  if (manifest.host !== host) return err(`the manifest is made for another host, ${manifest.host}`);
+  return ok(manifest);
+}
+
+/** Returns the payload if a config server of this trust domain signed it. */
+export async function verifySigned(
+  signed: SignedManifest,
+  trust: TrustRoots,
+  nowMs: number,
+): Promise<Result<string, string>> {
   const chain = await verifyChain(signed.certificates, trust, nowMs);
   if (!chain.ok) return err(`the manifest's signer is not believed: ${chain.error}`);
   if (chain.value !== serverIdentity(trust.trustDomain))
@@ -24,10 +36,7 @@ export async function verifyManifest(
   const [leaf = ""] = signed.certificates;
   if (!(await isSignedBy(leaf, signed.payload, signed.signature)))
     return err("the manifest's signature does not hold");
-  const manifest = parseManifest(signed.payload);
-  if (manifest === undefined) return err("the manifest is not of a form this agent knows");
-  if (manifest.host !== host) return err(`the manifest is made for another host, ${manifest.host}`);
-  return ok(manifest);
+  return ok(signed.payload);
 }
 
 export function parseManifest(payload: string): Manifest | undefined {
@@ -40,14 +49,6 @@ export function parseManifest(payload: string): Manifest | undefined {
   if (typeof value !== "object" || value === null) return undefined;
   const { epoch, version, host, units, issuedAtMs } = value as { [name: string]: unknown };
   if (!isCount(epoch) || !isCount(version) || !isCount(issuedAtMs)) return undefined;
-  if (typeof host !== "string" || !isHashes(units)) return undefined;
+  if (typeof host !== "string" || !isList(units, UNITS_MAX, isHash)) return undefined;
   return { epoch, version, host, units, issuedAtMs };
 }
-
-const isCount = (value: unknown): value is number =>
-  typeof value === "number" && Number.isSafeInteger(value) && value >= 0;
-
-const isHashes = (value: unknown): value is readonly string[] =>
-  Array.isArray(value) &&
-  value.length <= MANIFEST_UNITS_MAX &&
-  value.every((hash) => typeof hash === "string" && HASH.test(hash));

@@ -16,6 +16,7 @@ import {
 import { err, ok, type Result } from "../base/result.ts";
 import { CHAIN_LENGTH_MAX } from "../pki/chain-length.ts";
 import { sha256Hex } from "../pki/sha256.ts";
+import { parseDeltaMessage } from "./delta-reader.ts";
 import { parseCredentials } from "./given-credentials.ts";
 import { parseGossipView } from "./gossip-view.ts";
 
@@ -34,6 +35,9 @@ export function parseServerMessage(text: string): Result<ServerMessage, string> 
       return parseUnits(message["units"]);
     case "manifest":
       return parseSigned(message["manifest"]);
+    case "packs":
+    case "delta":
+      return parseDeltaMessage(message);
     case "gossip": {
       const gossip = parseGossipView(message["gossip"]);
       return gossip.ok ? ok({ type: "gossip", gossip: gossip.value }) : gossip;

@@ -8,6 +8,7 @@
 import type { Trouble } from "../api/admin.ts";
 import { SPEAKS_CREDENTIALS } from "../api/credentials.ts";
 import { type DecisionAnswer, SPEAKS_DECISIONS } from "../api/decisions.ts";
+import type { DeltaMessage } from "../api/deltas.ts";
 import type { EdgeReport } from "../api/edges.ts";
 import { type GossipView, SPEAKS_GOSSIP } from "../api/gossip.ts";
 import type { RolloutReport } from "../api/rollout-status.ts";
@@ -25,8 +26,14 @@ import { SPEAKS_UPGRADES, type UpgradeOrder, type UpgradeReport } from "../api/u
 import { Backoff } from "../base/backoff.ts";
 import { type Clock, type Random, SLACK_MS, type Timer, type Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
-import type { Result } from "../base/result.ts";
+import { ok, type Result } from "../base/result.ts";
 import { type ConfigPlane, reasonsOf } from "./config-plane.ts";
+import {
+  ARRIVED_BYTES_MAX,
+  type ArrivedVersion,
+  DeltaReader,
+  type VerifySigned,
+} from "./delta-reader.ts";
 import type { GivenCredentials } from "./given-credentials.ts";
 import { parseServerMessage } from "./server-messages.ts";
 
@@ -62,6 +69,8 @@ export interface SessionDeps {
   readonly transport: Transport;
   readonly plane: ConfigPlane;
   verify(signed: SignedManifest): Promise<Result<Manifest, string>>;
+  /** Undefined: this agent asks for flat manifests. */
+  readonly verifySigned?: VerifySigned | undefined;
   /** Undefined: this host takes no part, and says so. */
   onGossip?: ((view: GossipView) => void) | undefined;
   /** Of what this host refused; undefined: it cannot be asked, and says so. */
@@ -84,8 +93,7 @@ export const CONNECT_TIMEOUT_MS = 5_000;
 export const PING_INTERVAL_MS = 1_000;
 /** Silence, pongs included, after which the server is taken for dead: noticed within 3 s, the interval included. */
 export const SILENCE_MAX_MS = 2_000;
-/** Units that came before their manifest. */
-export const ARRIVED_BYTES_MAX = 256 * 1_048_576;
+const UNASKED_DELTA = "the server sent a delta that this agent did not ask for";
 const NACK_REASONS_MAX = 32;
 const NACK_REASON_CHARS_MAX = 1_024;
 
@@ -113,6 +121,7 @@ export class ServerSession {
   readonly #config: SessionConfig;
   readonly #deps: SessionDeps;
   readonly #backoff: Backoff;
+  readonly #deltas: DeltaReader | undefined;
   #attempt: Attempt | undefined;
   #timer: Timer | undefined;
   #serverAt = 0;
@@ -128,6 +137,7 @@ export class ServerSession {
   constructor(config: SessionConfig, deps: SessionDeps) {
     this.#config = config;
     this.#deps = deps;
+    this.#deltas = deps.verifySigned && new DeltaReader(config.host, deps.verifySigned);
     this.#backoff = new Backoff(
       { baseMs: RECONNECT_BASE_MS, maxMs: RECONNECT_MAX_MS },
       deps.random,
@@ -204,10 +214,12 @@ export class ServerSession {
     this.#become({ state: "open", server: this.#status.server, lastError: undefined });
     log.info("connected to the config server", { server: this.#status.server });
     attempt.heardAtMs = clock.nowMs();
-    const units = plane.unitHashes;
+    const greeting = this.#deltas?.greeting(plane.unitHashes);
+    const units = greeting?.units ?? plane.unitHashes;
     const { onGossip, explain, credentials } = this.#deps;
     credentials?.forgetParts();
     const speaks = [
+      ...(greeting?.speaks ?? []),
       ...(onGossip === undefined ? [] : [SPEAKS_GOSSIP]),
       ...(explain === undefined ? [] : [SPEAKS_DECISIONS]),
       ...(credentials === undefined ? [] : [SPEAKS_CREDENTIALS]),
@@ -263,7 +275,9 @@ export class ServerSession {
 
   async #take(attempt: Attempt, message: ServerMessage): Promise<void> {
     if (message.type === "units") this.#gather(attempt, message.units);
-    else if (message.type === "manifest") await this.#judge(attempt, message.manifest);
+    else if (message.type === "manifest") await this.#readManifest(attempt, message.manifest);
+    else if (message.type === "packs") this.#gatherPacks(attempt, message.packs);
+    else if (message.type === "delta") await this.#readDelta(attempt, message);
     else if (message.type === "gossip") this.#deps.onGossip?.(message.gossip);
     else if (message.type === "credentials") await this.#deps.credentials?.hear(message);
     else if (message.type === "upgrade") this.#upgrade(attempt, message.turn, message.order);
@@ -299,8 +313,27 @@ export class ServerSession {
     if (attempt.arrivedBytes > ARRIVED_BYTES_MAX) this.#fail(attempt, "units without end");
   }
 
-  async #judge(attempt: Attempt, signed: SignedManifest): Promise<void> {
+  #gatherPacks(attempt: Attempt, packs: readonly string[]): void {
+    const failure = this.#deltas === undefined ? UNASKED_DELTA : this.#deltas.gather(packs);
+    if (failure !== undefined) this.#fail(attempt, failure);
+  }
+
+  async #readDelta(attempt: Attempt, delta: DeltaMessage): Promise<void> {
+    if (this.#deltas === undefined) this.#fail(attempt, UNASKED_DELTA);
+    else await this.#judge(attempt, await this.#deltas.read(delta, this.#deps.plane.unitHashes));
+  }
+
+  async #readManifest(attempt: Attempt, signed: SignedManifest): Promise<void> {
     const verified = await this.#deps.verify(signed);
+    if (verified.ok) this.#deltas?.heardManifest();
+    const { arrived } = attempt;
+    await this.#judge(
+      attempt,
+      verified.ok ? ok({ manifest: verified.value, signed, arrived }) : verified,
+    );
+  }
+
+  async #judge(attempt: Attempt, verified: Result<ArrivedVersion, string>): Promise<void> {
     if (this.#attempt !== attempt) return;
     if (!verified.ok) {
       // Without a believed manifest there is no version to answer for: whoever sent it is not our server.
@@ -308,9 +341,9 @@ export class ServerSession {
       this.#fail(attempt, verified.error);
       return;
     }
-    const manifest = verified.value;
+    const { manifest, signed, arrived } = verified.value;
     const { epoch, version } = manifest;
-    const accepted = await this.#deps.plane.accept(manifest, signed, attempt.arrived);
+    const accepted = await this.#deps.plane.accept(manifest, signed, arrived);
     if (!accepted.ok && accepted.error.is === "unit_missing") {
       this.#fail(attempt, `${accepted.error.count} units of version ${version} are missing`);
       return;

@@ -1,5 +1,6 @@
 // The mesh as the server knows it, and the only way to change it: read, compute, check, commit, publish. One change at a time
 // here, and compare-and-set in the store against other servers; so what agents get is what the store acknowledged.
+import { UNITS_MAX } from "../../agent/api/deltas.ts";
 import { REGISTRY_SOURCE } from "../../agent/api/discovered.ts";
 import type { AppliedResource, ApplyResponse } from "../../agent/api/operator-api.ts";
 import { checkResource } from "../../agent/api/parse-resource.ts";
@@ -41,8 +42,6 @@ import { withTaskMembers } from "./task-members.ts";
 import { UnitBook } from "./units.ts";
 
 export const DOCUMENTS_PER_APPLY_MAX = 20_000;
-/** Units of one version; agents bound what they keep by it too. */
-export const UNITS_MAX = 25_000;
 const CONFLICT_RETRIES_MAX = 8;
 
 export interface Refusal {
