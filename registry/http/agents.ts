@@ -177,10 +177,12 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
   if (!body.ok) return body.error;
   const { host, secret, csr } = body.value;
   const { remoteAddress } = c.env;
-  const waitMs = deps.limits.join(remoteAddress);
+  const secretSha256 = hashOfSecret(secret);
+  const isStored = await deps.store.hasToken(secretSha256);
+  const waitMs = deps.limits.join(remoteAddress, isStored ? secretSha256 : "");
   if (waitMs > 0) return tooSoon(c, waitMs, "too many tokens from here were refused");
   const use = {
-    secretSha256: hashOfSecret(secret),
+    secretSha256,
     host,
     atMs: clock.wallMs(),
     observedAddress: remoteAddress,

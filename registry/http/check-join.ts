@@ -42,7 +42,8 @@ export async function checkJoin(
   const token = tokens.find(({ secretSha256 }) => secretSha256 === use.secretSha256);
   if (token === undefined) return err("token_unknown"); // revoked meanwhile
   const checked = token.group ? await checkGroupJoin({ use, token, tokens }, first, deps) : first;
-  if (checked.ok || isTemporary(checked.error)) deps.limits.joined(use.observedAddress);
+  if (checked.ok || isTemporary(checked.error))
+    deps.limits.joined(use.observedAddress, use.secretSha256);
   if (!checked.ok && token.group !== undefined && checked.error !== "name_taken")
     deps.log.warn("refused a join with a group token", {
       group: token.group.name,

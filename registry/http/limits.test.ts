@@ -1,5 +1,7 @@
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../test/support/virtual-clock.ts";
+import { hashOfSecret } from "../ca/secrets.ts";
+import { SqliteStore } from "../store/sqlite.ts";
 import { type AgentRoutesDeps, agentRoutes } from "./agents.ts";
 import { CERTIFICATES, CONNECTIONS, Limits, REFUSED_JOINS, REQUESTS, SESSIONS } from "./limits.ts";
 
@@ -81,4 +83,33 @@ test("hosts behind one address that wake up with expired certificates do not spe
     statuses.add((await routes.request("/v1/membership", {}, from)).status);
   expect([...statuses]).toEqual([200, 429]);
   expect(limits.join("10.0.0.1")).toBe(0);
+});
+
+test("hosts that retry revoked or expired tokens do not throttle a valid token from their address", async () => {
+  const clock = new VirtualClock();
+  const store = new SqliteStore({ path: ":memory:", epoch: 1 });
+  const createdAtMs = clock.wallMs();
+  for (const [secret, ttlMs] of Object.entries({ valid: 60_000, expired: 0 }))
+    await store.addToken({
+      ...{ secretSha256: hashOfSecret(secret), host: "vm", serviceAccounts: [], addresses: [] },
+      ...{ createdBy: "ann", createdAtMs, expiresAtMs: createdAtMs + ttlMs },
+    });
+  const deps: Partial<AgentRoutesDeps> = { limits: new Limits(clock), store, clock };
+  const routes = agentRoutes(deps as AgentRoutesDeps);
+  const outcomesOf = async (secret: string): Promise<string[]> => {
+    // The server checks the clock only after it has accepted the token.
+    const body = JSON.stringify({ secret, host: "vm", csr: "", wallMs: createdAtMs + 86_400_000 });
+    const from = { peer: STRANGER, remoteAddress: "10.0.0.1" };
+    const codes = new Set<string>();
+    for (let i = 0; i < 2 * REFUSED_JOINS.burst; i++) {
+      const answer = await routes.request("/v1/join", { method: "POST", body }, from);
+      codes.add(((await answer.json()) as { error: { code: string } }).error.code);
+    }
+    return [...codes];
+  };
+  expect(await outcomesOf("revoked")).toEqual(["token_unknown", "too_many_requests"]);
+  expect(await outcomesOf("guessed")).toEqual(["too_many_requests"]);
+  expect(await outcomesOf("expired")).toEqual(["token_expired", "too_many_requests"]);
+  expect(await outcomesOf("valid")).toEqual(["wrong_clock"]);
+  await store.close();
 });

@@ -13,7 +13,7 @@ const REFUSAL_COST = 20;
 export const REQUESTS: Budget = { burst: 500, regainMs: 20 };
 /** A signature costs some 6 ms. A host with 64 workloads asks for 65, and for each of them once more if one is refused. */
 export const CERTIFICATES: Budget = { burst: 256, regainMs: 2_000 };
-/** Tokens that are refused. Each makes a server over Consul look there before it says no. */
+/** Refused joins of one address, each of which costs a request to Consul. Each stored token has its own budget; all others share one. */
 export const REFUSED_JOINS: Budget = { burst: 30, regainMs: 2_000 };
 /** Membership checks with an expired certificate. Each costs signatures. They must not spend the budget of the join that follows. */
 const EXPIRED_CHECKS: Budget = { burst: 30, regainMs: 2_000 };
@@ -78,12 +78,14 @@ export class Limits {
     if (remoteAddress === undefined) return 0;
     return this.#told(this.#requests.take(networkOf(remoteAddress)), remoteAddress);
   }
-  /** To be given back by joined() if the token is good. */
-  join(remoteAddress: string | undefined): number {
-    return remoteAddress === undefined ? 0 : this.#refusedJoins.take(networkOf(remoteAddress));
+  /** joined() refunds this if the token is good. `token`: the hash of a token that the store has. */
+  join(remoteAddress: string | undefined, token = ""): number {
+    if (remoteAddress === undefined) return 0;
+    return this.#refusedJoins.take(`${networkOf(remoteAddress)} ${token}`);
   }
-  joined(remoteAddress: string | undefined): void {
-    if (remoteAddress !== undefined) this.#refusedJoins.giveBack(networkOf(remoteAddress));
+  joined(remoteAddress: string | undefined, token = ""): void {
+    if (remoteAddress !== undefined)
+      this.#refusedJoins.giveBack(`${networkOf(remoteAddress)} ${token}`);
   }
   expiredCheck(remoteAddress: string | undefined): number {
     return remoteAddress === undefined ? 0 : this.#expiredChecks.take(networkOf(remoteAddress));

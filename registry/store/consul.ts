@@ -88,6 +88,10 @@ export class ConsulStore implements Store {
     });
   }
 
+  hasToken(secretSha256: string): Promise<boolean> {
+    return Promise.resolve(this.#state.loaded.tables.tokens.has(secretSha256));
+  }
+
   checkToken(use: TokenUse): Promise<Result<HostRecord, TokenRefusal>> {
     return this.#state.judge(({ tables }) => hostIn(tables, use));
   }

@@ -244,6 +244,10 @@ export class SqliteStore implements Store {
     return Promise.resolve();
   }
 
+  hasToken(secretSha256: string): Promise<boolean> {
+    return Promise.resolve(this.#token(secretSha256) !== undefined);
+  }
+
   checkToken(use: TokenUse): Promise<Result<HostRecord, TokenRefusal>> {
     const token = this.#token(use.secretSha256);
     return Promise.resolve(hostOfUse(token, use, this.#host(use.host), this.#sizeOf));

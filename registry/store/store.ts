@@ -253,6 +253,8 @@ export interface Store {
 
   /** `what`: a line for the audit, which makes a version; absent: neither. */
   addToken(token: TokenRecord, what?: string): Promise<void>;
+  /** Whether this server has the token, in any condition. It answers without a request to Consul. */
+  hasToken(secretSha256: string): Promise<boolean>;
   /** What useToken would say now, with nothing changed. Tokens are found by the SHA-256 of 256 random bits: how long that takes tells
    *  of a hash that nobody can aim at. */
   checkToken(use: TokenUse): Promise<Result<HostRecord, TokenRefusal>>;
