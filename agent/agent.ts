@@ -339,6 +339,7 @@ export class Agent {
     if (this.#predecessor === undefined) this.#builds.begin();
     const most = workers > 0 ? workers : await this.#threadCount.read(availableParallelism());
     this.#startThreads(most, workers === 0 && most > 1);
+    void this.#pool.list.recall(); // so that the hello can name it
     this.#control = await startControl(
       { stateDir, agentVersion: AGENT_VERSION, slotFirst: SLOT_FIRST, slotCapacity: SLOTS },
       {
@@ -351,7 +352,7 @@ export class Agent {
         },
         series: () => this.#threads.growingSeries,
         slots: this.#slots,
-        onGossip: (view) => this.#pool.follow(view),
+        pool: this.#pool.list,
         explain: (id) => this.#desk.explain(id),
         upgrade: (order) => this.#builds.order(order),
         onKeys: (keys) => this.#useKeys(keys),

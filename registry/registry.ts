@@ -3,12 +3,13 @@ import { randomBytes } from "node:crypto";
 import { chmodSync, mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { REGISTRY_SOURCE } from "../agent/api/discovered.ts";
-import { SERVER_MEMBER } from "../agent/api/gossip.ts";
+import { SERVER_MEMBER, speaksMembers } from "../agent/api/gossip.ts";
 import { ROOT_NAMESPACE } from "../agent/api/resource.ts";
 import type { MeshSettings } from "../agent/api/session.ts";
 import { type Clock, SeededRandom, type Timer, type Timers } from "../agent/base/clock.ts";
 import type { Log } from "../agent/base/log.ts";
 import { GossipSession } from "../agent/control/gossip-session.ts";
+import { PoolList } from "../agent/control/pool-list.ts";
 import { WATCHED_BY_OTHERS } from "../agent/membership/neighbours.ts";
 import { hostAddresses, listensIpv6 } from "../agent/os/host-facts.ts";
 import { openSigningKey, signText } from "../agent/pki/signature.ts";
@@ -274,7 +275,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         await sources.stop();
         await catalogLink?.end();
         keys.cancel();
-        await gossip?.stop();
+        gossip?.stop();
         hub.close();
         await listener.close();
         await store.close();
@@ -306,13 +307,15 @@ async function joinPool(
   if (port === undefined) return undefined;
   const random = new SeededRandom(randomBytes(4).readInt32LE());
   const session = await GossipSession.open(
-    { name: SERVER_MEMBER, port, hasIpv6: listensIpv6(), stateDir: undefined },
+    { name: SERVER_MEMBER, port, hasIpv6: listensIpv6() },
     { ...deps, random, heartbeats: WATCHED_BY_OTHERS, onHealth: () => undefined },
   );
   hub.gossip.addServer();
+  const list = new PoolList({}, { ...deps, onChange: (pool) => session.follow(pool) });
+  const feed = hub.gossip.feedFor(SERVER_MEMBER, undefined, [speaksMembers(undefined)]);
   hub.gossip.onMembers = () => {
-    const view = hub.gossip.viewFor(SERVER_MEMBER, undefined);
-    if (view !== undefined) session.follow(view);
+    const message = feed?.();
+    if (message?.type === "members") list.apply(message);
   };
   hub.gossip.onMembers();
   return session;

@@ -6,7 +6,7 @@ import type { GivenChallenge, GivenCredential } from "./credentials.ts";
 import type { DecisionAnswer } from "./decisions.ts";
 import type { DeltaMessage, PacksMessage } from "./deltas.ts";
 import type { EdgeReport } from "./edges.ts";
-import type { GossipView } from "./gossip.ts";
+import type { GossipView, MemberChange } from "./gossip.ts";
 import type { RolloutReport, RolloutStatus } from "./rollout-status.ts";
 import type { UpgradeOrder, UpgradeReply } from "./upgrades.ts";
 
@@ -225,6 +225,8 @@ export type ServerMessage =
   | DeltaMessage
   /** At any time, to agents that speak it; replaces what was said before. */
   | { readonly type: "gossip"; readonly gossip: GossipView }
+  /** In place of `gossip`, to agents that speak it. */
+  | ({ readonly type: "members" } & MemberChange)
   /** To agents that speak it, before the version that needs them. All that the host is to have, in one or more messages. */
   | {
       readonly type: "credentials";

@@ -1,7 +1,6 @@
 // The control side of one agent, put together: what it knows from disk serves first, then it talks to the config server.
 // agent.ts gives it the kernel's things and the data threads' ears; it decides nothing about traffic.
 import type { DecisionAnswer } from "../api/decisions.ts";
-import type { GossipView } from "../api/gossip.ts";
 import type { Clock, Random, Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import type { Result } from "../base/result.ts";
@@ -25,6 +24,7 @@ import {
 import { IdentityKeeper } from "./identity.ts";
 import { DiskIdentityFiles } from "./identity-files.ts";
 import { OwnAddresses } from "./own-addresses.ts";
+import type { PoolList } from "./pool-list.ts";
 import { RolloutReporter } from "./rollout-reporter.ts";
 import { HttpsServerClient, type ServerClient } from "./server-client.ts";
 import { ServerSession, type SessionDeps } from "./server-session.ts";
@@ -60,7 +60,7 @@ export interface ControlDeps {
   /** Resolves when all data threads serve it; the server's ack waits for that. Never rejects. */
   onSnapshot(snapshot: Snapshot): Promise<void> | void;
   /** The gossip pool as the server tells it; undefined: this agent takes no part. */
-  readonly onGossip?: ((view: GossipView) => void) | undefined;
+  readonly pool?: PoolList | undefined;
   /** Of what this host refused, for its server; undefined: it cannot be asked. */
   readonly explain?: ((id: string) => Promise<Result<DecisionAnswer, string>>) | undefined;
   /** Absent: this host takes no steps of `meshctl adopt`. */

@@ -1,5 +1,5 @@
 // This host's seat in the gossip pool, and what the pool says of others as data threads read it.
-import { GOSSIP_PORT, type GossipView, SERVER_MEMBER } from "../api/gossip.ts";
+import { GOSSIP_PORT, SERVER_MEMBER } from "../api/gossip.ts";
 import type { Clock, Random, Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import type { Slots } from "../base/slots.ts";
@@ -10,6 +10,7 @@ import type { Snapshot } from "../policy/snapshot.ts";
 import { FarHosts } from "./far-hosts.ts";
 import type { GossipSession } from "./gossip-session.ts";
 import { HostBoard, type HostHealth } from "./host-board.ts";
+import { PoolList } from "./pool-list.ts";
 import type { HeartbeatNews } from "./thread-messages.ts";
 
 export interface GossipPoolDeps {
@@ -25,13 +26,12 @@ export interface GossipPoolDeps {
 }
 
 export class GossipPool {
+  readonly list: PoolList;
   readonly #config: { readonly hasIpv6: boolean; readonly stateDir: string };
   readonly #deps: GossipPoolDeps;
   readonly #hosts: HostBoard;
   readonly #farHosts: FarHosts;
   #session: GossipSession | undefined;
-  /** As the server told it last. */
-  #view: GossipView | undefined;
   #hasLeft = false;
   #ports: HeartbeatPorts | undefined;
   readonly #heartbeats: HeartbeatSeat = {
@@ -46,6 +46,7 @@ export class GossipPool {
   ) {
     this.#config = config;
     this.#deps = deps;
+    this.list = new PoolList(config, { ...deps, onChange: (pool) => this.#session?.follow(pool) });
     this.#hosts = new HostBoard(deps);
     this.#farHosts = new FarHosts({
       ...deps,
@@ -66,16 +67,12 @@ export class GossipPool {
     this.#hosts.useSnapshot(snapshot);
   }
 
-  follow(view: GossipView): void {
-    this.#view = view;
-    this.#session?.follow(view);
-  }
-
   /** As the host of that name. Traffic does not wait for it. */
   async join(name: string): Promise<void> {
     const { GossipSession } = await import("./gossip-session.ts"); // not before traffic flows
+    await this.list.recall();
     const session = await GossipSession.open(
-      { ...this.#config, name, port: GOSSIP_PORT },
+      { hasIpv6: this.#config.hasIpv6, name, port: GOSSIP_PORT },
       {
         ...this.#deps,
         heartbeats: this.#heartbeats,
@@ -84,7 +81,7 @@ export class GossipPool {
     );
     if (this.#hasLeft) return session.stop();
     this.#session = session;
-    if (this.#view !== undefined) session.follow(this.#view);
+    if (this.list.pool !== undefined) session.follow(this.list.pool);
     this.#deps.sendHeartbeats({ sent: [], awaited: [] });
   }
 
@@ -111,8 +108,9 @@ export class GossipPool {
   async pause(): Promise<void> {
     this.#deps.sendHeartbeats(undefined);
     this.#ports = undefined;
-    await this.#session?.stop();
+    this.#session?.stop();
     this.#session = undefined;
+    await this.list.flush();
   }
 
   /** Tells the others that no more traffic should come. */
@@ -124,6 +122,7 @@ export class GossipPool {
   }
 
   async stop(): Promise<void> {
-    await this.#session?.stop();
+    this.#session?.stop();
+    await this.list.flush();
   }
 }

@@ -11,19 +11,24 @@ import { SeededRandom } from "../base/clock.ts";
 import { SILENT_LOG } from "../base/log.ts";
 import { systemClock, systemTimers } from "../os/clock.ts";
 import { GossipSession } from "./gossip-session.ts";
+import { PoolList } from "./pool-list.ts";
 
 const KEY = Buffer.alloc(32, 1).toString("base64");
 const NEXT_KEY = Buffer.alloc(32, 2).toString("base64");
 
 interface Node {
   readonly session: GossipSession;
+  readonly list: PoolList;
   readonly peer: GossipPeer;
   readonly down: Set<string>;
 }
 const open: Node[] = [];
 const directories: string[] = [];
 afterEach(async () => {
-  await Promise.all(open.splice(0).map(({ session }) => session.stop()));
+  for (const { session, list } of open.splice(0)) {
+    session.stop();
+    await list.flush();
+  }
   for (const directory of directories.splice(0)) rmSync(directory, { recursive: true });
 });
 
@@ -31,7 +36,7 @@ async function node(name: string, stateDir?: string): Promise<Node> {
   const port = await freePort();
   const down = new Set<string>();
   const session = await GossipSession.open(
-    { name, port, hasIpv6: false, stateDir },
+    { name, port, hasIpv6: false },
     {
       clock: systemClock(),
       timers: systemTimers(),
@@ -41,15 +46,26 @@ async function node(name: string, stateDir?: string): Promise<Node> {
       onHealth: (host, health) => (health === "up" ? down.delete(host) : down.add(host)),
     },
   );
-  const made = { session, peer: { name, address: "127.0.0.1", port }, down };
+  const list = await listOf(session, stateDir);
+  const made = { session, list, peer: { name, address: "127.0.0.1", port }, down };
   open.push(made);
   return made;
+}
+
+async function listOf(session: GossipSession, stateDir?: string): Promise<PoolList> {
+  const list = new PoolList(stateDir === undefined ? {} : { stateDir }, {
+    timers: systemTimers(),
+    log: SILENT_LOG,
+    onChange: (pool) => session.follow(pool),
+  });
+  await list.recall();
+  return list;
 }
 
 function introduce(nodes: readonly Node[], keys: readonly string[] = [KEY]): void {
   for (const one of nodes) {
     const members = nodes.filter((other) => other !== one).map(({ peer }) => peer);
-    one.session.follow({ keys, members });
+    one.list.replace({ keys, members });
   }
 }
 
@@ -71,7 +87,7 @@ test("members find each other, one that ends without a word gets no more traffic
   const [a, b, c] = [await node("a"), await node("b"), await node("c")];
   introduce([a, b, c]);
   await until(() => knowsAll([a, b, c]));
-  await c.session.stop();
+  c.session.stop();
   expect(await until(() => a.down.has("c") && b.down.has("c"))).toBeLessThan(4_000);
   await until(() => a.session.members.find(({ name }) => name === "c")?.status === "dead");
   const back = await node("c");
@@ -84,7 +100,7 @@ test("keys turn while members talk, and who has none of them is nobody", async (
   introduce([a, b]);
   await until(() => knowsAll([a, b]));
   for (const keys of [[KEY, NEXT_KEY], [NEXT_KEY, KEY], [NEXT_KEY]]) introduce([a, b], keys);
-  stranger.session.follow({ keys: [KEY], members: [a.peer, b.peer] });
+  stranger.list.replace({ keys: [KEY], members: [a.peer, b.peer] });
   await new Promise((resolve) => setTimeout(resolve, 1_500));
   expect(a.down.size + b.down.size).toBe(0);
   expect(stranger.session.members.map(({ status }) => status)).toEqual(["unheard", "unheard"]);
@@ -119,18 +135,19 @@ test("a port that is taken is tried again until it is free", async () => {
   };
   const told: string[] = [];
   const session = await GossipSession.open(
-    { name: "c", port: b.peer.port, hasIpv6: false, stateDir: undefined },
+    { name: "c", port: b.peer.port, hasIpv6: false },
     {
       ...deps,
       log: { ...SILENT_LOG, error: (message) => told.push(message) },
       onHealth: () => undefined,
     },
   );
-  const late = { session, peer: { ...b.peer, name: "c" }, down: new Set<string>() };
+  const list = await listOf(session);
+  const late = { session, list, peer: { ...b.peer, name: "c" }, down: new Set<string>() };
   open.push(late);
   introduce([a, late]);
   expect(told).toEqual(["no part in the gossip pool for now"]);
-  await b.session.stop();
+  b.session.stop();
   await until(() => knowsAll([a, late]));
 }, 30_000);
 
@@ -139,12 +156,13 @@ test("keys and members outlive a restart without a server, for the agent's eyes 
   directories.push(directory);
   const [a, b] = [await node("a", directory), await node("b")];
   introduce([a, b]);
-  await a.session.stop();
+  a.session.stop();
+  await a.list.flush();
   const file = join(directory, "gossip.json");
   expect(statSync(file).mode & 0o777).toBe(0o600);
   expect(JSON.parse(readFileSync(file, "utf8"))).toEqual({ keys: [KEY], members: [b.peer] });
   const again = await node("a", directory);
-  b.session.follow({ keys: [KEY], members: [again.peer] });
+  b.list.replace({ keys: [KEY], members: [again.peer] });
   await until(() => again.session.members[0]?.status === "alive");
   writeFileSync(file, '{"keys":["short"]');
   expect((await node("a", directory)).session.members).toEqual([]);

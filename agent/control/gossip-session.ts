@@ -1,13 +1,7 @@
-// A member of the gossip pool, in agents and config servers alike: keys and members as the server tells them (kept on disk, so that
-// a restart without a server finds the pool), sockets from os/, and who is down, told onwards. All of SWIM is in membership/.
-import { join } from "node:path";
+// A member of the gossip pool, in agents and config servers alike. It connects SWIM (membership/) to sockets (os/), and reports
+// which hosts are down.
 import type { Trouble } from "../api/admin.ts";
-import {
-  type GossipPeer,
-  type GossipView,
-  type MemberReport,
-  SERVER_MEMBER,
-} from "../api/gossip.ts";
+import { type MemberReport, SERVER_MEMBER } from "../api/gossip.ts";
 import type { Clock, Random, Timer, Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import { STREAM_BYTES_MAX } from "../membership/codec.ts";
@@ -16,9 +10,8 @@ import type { MemberView } from "../membership/member.ts";
 import type { HeartbeatSeat } from "../membership/neighbours.ts";
 import { Swim } from "../membership/swim.ts";
 import { GossipSocket } from "../os/gossip-socket.ts";
-import { readIfThere, writeDurably } from "./durable-file.ts";
-import { parseGossipView } from "./gossip-view.ts";
 import type { HostHealth } from "./host-board.ts";
+import type { Pool } from "./pool-list.ts";
 import type { HeartbeatNews } from "./thread-messages.ts";
 
 export interface GossipConfig {
@@ -26,8 +19,6 @@ export interface GossipConfig {
   readonly name: string;
   readonly port: number;
   readonly hasIpv6: boolean;
-  /** Where keys and members are kept, 0600; undefined: nowhere. */
-  readonly stateDir: string | undefined;
 }
 
 export interface GossipDeps {
@@ -42,8 +33,6 @@ export interface GossipDeps {
 
 /** The port is taken: how soon it is tried again. */
 const RETRY_MS = 500;
-const FILE = "gossip.json";
-const FILE_BYTES_MAX = 4 * 1_048_576;
 
 export class GossipSession {
   readonly #config: GossipConfig;
@@ -51,20 +40,17 @@ export class GossipSession {
   readonly #keyring = new Keyring([], randomBytes);
   readonly #swim: Swim;
   #socket: GossipSocket | undefined;
-  readonly #peers = new Map<string, GossipPeer>();
   #isStarted = false;
   #isStopped = false;
   #retry: Timer | undefined;
-  #view: GossipView | undefined;
+  #keys: readonly string[] | undefined;
   #trouble: Trouble | undefined;
-  #saved: Promise<void> = Promise.resolve();
 
-  /** Resolves when what the disk knows is in use. Without its port the member is there and hears nobody: it says so once, and tries
+  /** Without its port the member is there and hears nobody: it says so once, and tries
    *  again, for whoever has the port may be the process that this one replaces. */
   static async open(config: GossipConfig, deps: GossipDeps): Promise<GossipSession> {
     const session = new GossipSession(config, deps);
     await session.#listen();
-    await session.#readDisk();
     return session;
   }
 
@@ -112,25 +98,17 @@ export class GossipSession {
   /** Not before it can hear answers: it would take everybody for unreachable. */
   #startIfReady(): void {
     if (this.#isStarted || this.#isStopped) return;
-    if (this.#socket === undefined || this.#view === undefined) return;
+    if (this.#socket === undefined || this.#keys === undefined) return;
     this.#isStarted = true;
     this.#swim.start();
   }
 
-  /** What the server says now. */
-  follow(view: GossipView): void {
-    this.#use(view);
-    const { stateDir } = this.#config;
-    if (stateDir === undefined) return;
-    this.#saved = this.#saved.then(async () => {
-      if (this.#view !== view) return; // a newer one is about to be written
-      await writeDurably(join(stateDir, FILE), `${JSON.stringify(view)}\n`).catch(
-        (cause: unknown) =>
-          this.#deps.log.warn("the gossip pool is not on disk: a restart waits for the server", {
-            cause: String(cause),
-          }),
-      );
-    });
+  follow({ keys, roster }: Pool): void {
+    if (keys !== this.#keys) this.#keyring.replace(keys.map((key) => Buffer.from(key, "base64")));
+    this.#keys = keys;
+    // The snapshot decides what remains of a removed member.
+    for (const name of this.#swim.setMembers(roster)) this.#deps.onHealth(name, "up");
+    this.#startIfReady();
   }
 
   get members(): readonly MemberReport[] {
@@ -184,38 +162,11 @@ export class GossipSession {
     this.#swim.leave();
   }
 
-  /** Resolves when what it was writing is on disk. */
-  async stop(): Promise<void> {
+  stop(): void {
     this.#isStopped = true;
     this.#retry?.cancel();
     this.#swim.stop();
     this.#socket?.close();
-    await this.#saved;
-  }
-
-  async #readDisk(): Promise<void> {
-    const { stateDir } = this.#config;
-    if (stateDir === undefined) return;
-    const path = join(stateDir, FILE);
-    const text = await readIfThere(path, FILE_BYTES_MAX);
-    if (text === undefined) return;
-    const view = parseGossipView(parsed(text));
-    if (view.ok) this.#use(view.value);
-    else this.#deps.log.warn("the stored gossip pool is damaged and asked for anew", { path });
-  }
-
-  #use(view: GossipView): void {
-    const { keys, members } = view;
-    this.#view = view;
-    this.#keyring.replace(keys.map((key) => Buffer.from(key, "base64")));
-    const named = new Set(members.map(({ name }) => name));
-    for (const name of [...this.#peers.keys()].filter((one) => !named.has(one))) {
-      this.#peers.delete(name);
-      this.#deps.onHealth(name, "up"); // no member any more: the snapshot decides what is left of it
-    }
-    for (const member of members) this.#peers.set(member.name, member);
-    this.#swim.setMembers(members);
-    this.#startIfReady();
   }
 
   #changed({ name, status, isDown, isLeaving }: MemberView): void {
@@ -239,14 +190,6 @@ export class GossipSession {
     const found = `this machine's clock is ${seconds} s ${aheadMs < 0 ? "behind" : "ahead of"} most of the mesh: ${meaning}`;
     this.#trouble = { found, next: "set it: timedatectl set-ntp true; chronyc makestep" };
     log.error(found, { next: this.#trouble.next });
-  }
-}
-
-function parsed(text: string): unknown {
-  try {
-    return JSON.parse(text);
-  } catch {
-    return undefined; // told by who parses it
   }
 }
 

@@ -18,7 +18,7 @@ import { CHAIN_LENGTH_MAX } from "../pki/chain-length.ts";
 import { sha256Hex } from "../pki/sha256.ts";
 import { parseDeltaMessage } from "./delta-reader.ts";
 import { parseCredentials } from "./given-credentials.ts";
-import { parseGossipView } from "./gossip-view.ts";
+import { parseGossipView, parseMemberChange } from "./gossip-view.ts";
 
 export function parseServerMessage(text: string): Result<ServerMessage, string> {
   if (text.length > MESSAGE_BYTES_MAX) return err("message too large");
@@ -41,6 +41,10 @@ export function parseServerMessage(text: string): Result<ServerMessage, string> 
     case "gossip": {
       const gossip = parseGossipView(message["gossip"]);
       return gossip.ok ? ok({ type: "gossip", gossip: gossip.value }) : gossip;
+    }
+    case "members": {
+      const change = parseMemberChange(message);
+      return change.ok ? ok({ type: "members", ...change.value }) : change;
     }
     case "decision":
       return parseQuestion(message);

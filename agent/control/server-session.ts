@@ -10,7 +10,7 @@ import { SPEAKS_CREDENTIALS } from "../api/credentials.ts";
 import { type DecisionAnswer, SPEAKS_DECISIONS } from "../api/decisions.ts";
 import type { DeltaMessage } from "../api/deltas.ts";
 import type { EdgeReport } from "../api/edges.ts";
-import { type GossipView, SPEAKS_GOSSIP } from "../api/gossip.ts";
+import { type MemberChange, SPEAKS_GOSSIP, speaksMembers } from "../api/gossip.ts";
 import type { RolloutReport } from "../api/rollout-status.ts";
 import {
   type AgentMessage,
@@ -35,6 +35,7 @@ import {
   type VerifySigned,
 } from "./delta-reader.ts";
 import type { GivenCredentials } from "./given-credentials.ts";
+import type { PoolList } from "./pool-list.ts";
 import { parseServerMessage } from "./server-messages.ts";
 
 export interface Connection {
@@ -72,7 +73,7 @@ export interface SessionDeps {
   /** Undefined: this agent asks for flat manifests. */
   readonly verifySigned?: VerifySigned | undefined;
   /** Undefined: this host takes no part, and says so. */
-  onGossip?: ((view: GossipView) => void) | undefined;
+  readonly pool?: Pick<PoolList, "tags" | "replace" | "apply"> | undefined;
   /** Of what this host refused; undefined: it cannot be asked, and says so. */
   explain?: ((id: string) => Promise<Result<DecisionAnswer, string>>) | undefined;
   /** Undefined: this agent accepts no upgrade orders. */
@@ -216,11 +217,11 @@ export class ServerSession {
     attempt.heardAtMs = clock.nowMs();
     const greeting = this.#deltas?.greeting(plane.unitHashes);
     const units = greeting?.units ?? plane.unitHashes;
-    const { onGossip, explain, credentials } = this.#deps;
+    const { pool, explain, credentials } = this.#deps;
     credentials?.forgetParts();
     const speaks = [
       ...(greeting?.speaks ?? []),
-      ...(onGossip === undefined ? [] : [SPEAKS_GOSSIP]),
+      ...(pool === undefined ? [] : [SPEAKS_GOSSIP, speaksMembers(pool.tags)]),
       ...(explain === undefined ? [] : [SPEAKS_DECISIONS]),
       ...(credentials === undefined ? [] : [SPEAKS_CREDENTIALS]),
       ...(this.#deps.upgrade === undefined ? [] : [SPEAKS_UPGRADES]),
@@ -278,10 +279,17 @@ export class ServerSession {
     else if (message.type === "manifest") await this.#readManifest(attempt, message.manifest);
     else if (message.type === "packs") this.#gatherPacks(attempt, message.packs);
     else if (message.type === "delta") await this.#readDelta(attempt, message);
-    else if (message.type === "gossip") this.#deps.onGossip?.(message.gossip);
+    else if (message.type === "gossip") this.#deps.pool?.replace(message.gossip);
+    else if (message.type === "members") this.#changeMembers(attempt, message);
     else if (message.type === "credentials") await this.#deps.credentials?.hear(message);
     else if (message.type === "upgrade") this.#upgrade(attempt, message.turn, message.order);
     else void this.#explain(attempt, message.turn, message.id); // versions do not wait for it
+  }
+
+  /** After a failure the next hello names no list, so the server sends a whole one. */
+  #changeMembers(attempt: Attempt, change: MemberChange): void {
+    const applied = this.#deps.pool?.apply(change);
+    if (applied?.ok === false) this.#fail(attempt, applied.error);
   }
 
   #upgrade(attempt: Attempt, turn: number, order: UpgradeOrder): void {

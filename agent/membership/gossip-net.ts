@@ -1,5 +1,5 @@
 // What a member of the pool needs of the network; os/gossip-socket.ts has it.
-import type { MemberAddress } from "./member.ts";
+import type { MemberAddress } from "./roster.ts";
 
 export interface GossipNet {
   /** May be lost. */

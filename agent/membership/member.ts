@@ -4,14 +4,8 @@ import type { Status } from "./claim.ts";
 import { isMemberName, MEMBERS_MAX } from "./codec.ts";
 import { placeOf } from "./place.ts";
 import type { WallReading } from "./pool-clock.ts";
+import type { MemberAddress } from "./roster.ts";
 import type { Suspicion } from "./suspicion.ts";
-
-/** As the server tells it: names and addresses never come from gossip. */
-export interface MemberAddress {
-  readonly name: string;
-  readonly address: string;
-  readonly port: number;
-}
 
 export interface MemberView extends MemberAddress {
   /** `unheard`: nothing is known of it. */

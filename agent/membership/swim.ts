@@ -21,10 +21,11 @@ import {
 } from "./codec.ts";
 import type { GossipNet } from "./gossip-net.ts";
 import { type Keyring, SEAL_BYTES } from "./keyring.ts";
-import { type Member, type MemberAddress, MemberTable, type MemberView } from "./member.ts";
+import { type Member, MemberTable, type MemberView } from "./member.ts";
 import { type HeartbeatSeat, Neighbours } from "./neighbours.ts";
 import { clockClaim, PoolClock, wallMsIn } from "./pool-clock.ts";
 import { LOOK_MS, PROBE_EVERY_MS, Prober } from "./prober.ts";
+import type { Roster } from "./roster.ts";
 import { CONFIRMATIONS_WANTED, Suspicion } from "./suspicion.ts";
 
 export interface SwimDeps {
@@ -108,12 +109,14 @@ export class Swim {
     this.#tell(this.#own);
   }
 
-  setMembers(list: readonly MemberAddress[]): void {
+  /** Returns the names of the members that were removed. */
+  setMembers(roster: Roster): string[] {
     const before = this.#table.size;
-    const gone = this.#table.replace(list);
+    const gone = this.#table.replace(roster.entries);
     for (const { name } of gone) this.#queue.forget(name);
     this.#neighboursChanged();
     if (gone.length > 0 || this.#table.size !== before) this.#prober.hurry();
+    return gone.map(({ name }) => name);
   }
 
   /** What this member's end of heartbeats tells: one came, the first of that neighbour or the first again. */

@@ -11,7 +11,6 @@
 import { SPEAKS_CREDENTIALS } from "../../agent/api/credentials.ts";
 import { type DecisionAnswer, SPEAKS_DECISIONS } from "../../agent/api/decisions.ts";
 import type { EdgeReport } from "../../agent/api/edges.ts";
-import { SPEAKS_GOSSIP } from "../../agent/api/gossip.ts";
 import type { RolloutReport } from "../../agent/api/rollout-status.ts";
 import type { AgentMessage, ServerMessage, SignedManifest, Unit } from "../../agent/api/session.ts";
 import {
@@ -32,7 +31,7 @@ import type { Position, SealedSecret } from "../store/store.ts";
 import { parseAgentMessage } from "./agent-messages.ts";
 import { AgentQuestions, type DecisionFound } from "./agent-questions.ts";
 import { CredentialOffer } from "./credential-offer.ts";
-import type { GossipPool } from "./gossip-pool.ts";
+import type { GossipPool, MemberFeed } from "./gossip-pool.ts";
 import type { Publication } from "./units.ts";
 
 /** How long an agent may take to say hello. */
@@ -120,8 +119,7 @@ export class AgentSession {
   #acked: Position | undefined;
   #nack: Nack | undefined;
   #agentVersion = "";
-  #speaksGossip = false;
-  #gossipTurn = -1;
+  #members: MemberFeed | undefined;
   #speaksDecisions = false;
   #speaksCredentials = false;
   readonly #credentials = new CredentialOffer();
@@ -188,11 +186,8 @@ export class AgentSession {
 
   /** The pool or its keys may have changed; the newest only. */
   offerGossip(): void {
-    const { gossip } = this.#deps;
-    if (!this.#isAdmitted || !this.#speaksGossip || gossip.turn === this.#gossipTurn) return;
-    this.#gossipTurn = gossip.turn;
-    const view = gossip.viewFor(this.host, this.#localAddress);
-    if (view !== undefined) this.#tellSoon({ type: "gossip", gossip: view });
+    const message = this.#isAdmitted ? this.#members?.() : undefined;
+    if (message !== undefined) this.#tellSoon(message);
   }
 
   /** Before the version that needs them. */
@@ -262,7 +257,7 @@ export class AgentSession {
     }
     this.#runs = hello.runs;
     this.#agentVersion = hello.agentVersion;
-    this.#speaksGossip = hello.speaks?.includes(SPEAKS_GOSSIP) ?? false;
+    this.#members = this.#deps.gossip.feedFor(this.host, this.#localAddress, hello.speaks ?? []);
     this.#speaksDecisions = hello.speaks?.includes(SPEAKS_DECISIONS) ?? false;
     this.#speaksCredentials = hello.speaks?.includes(SPEAKS_CREDENTIALS) ?? false;
     this.#speaksUpgrades = hello.speaks?.includes(SPEAKS_UPGRADES) ?? false;

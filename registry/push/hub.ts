@@ -54,7 +54,7 @@ export interface HubDeps {
 }
 
 export class Hub {
-  readonly gossip = new GossipPool();
+  readonly gossip: GossipPool;
   readonly forms = new HostForms();
   readonly seats: Seats;
   /** A session speaks for its host from now on. */
@@ -75,7 +75,7 @@ export class Hub {
   constructor(deps: HubDeps) {
     this.#deps = deps;
     this.#newForms = new Budgets(NEW_FORMS, deps.clock);
-    this.gossip.onChange = () => this.#flushSoon();
+    this.gossip = new GossipPool({ ...deps, onChange: () => this.#flushSoon() });
     this.seats = new Seats({
       ...deps,
       holderOf: (host) => this.#sessions.get(host),
@@ -227,6 +227,7 @@ export class Hub {
   }
 
   close(): void {
+    this.gossip.stop();
     this.#pending?.cancel();
     for (const session of [...this.#waiting, ...this.#sessions.values()])
       session.close(1001, "server is stopping");

@@ -62,6 +62,11 @@ export class HostNetworks {
         : networksOfHosts(resources.map(({ document }) => document));
   }
 
+  /** Hosts with the same result have the same neighbours. */
+  networkOf(host: string): string | undefined {
+    return this.#networks.get(host);
+  }
+
   /** By name. */
   areNeighbours(one: string, other: string): boolean {
     const [here, there] = [this.#networks.get(one), this.#networks.get(other)];

@@ -4,8 +4,9 @@ import { type Random, SeededRandom } from "../../agent/base/clock.ts";
 import type { GossipNet } from "../../agent/membership/gossip-net.ts";
 import { HEARTBEAT_MS, type HeartbeatPlan, Heartbeats } from "../../agent/membership/heartbeats.ts";
 import { KEY_BYTES, Keyring } from "../../agent/membership/keyring.ts";
-import type { MemberAddress, MemberView } from "../../agent/membership/member.ts";
+import type { MemberView } from "../../agent/membership/member.ts";
 import type { HeartbeatSeat } from "../../agent/membership/neighbours.ts";
+import { type MemberAddress, Roster } from "../../agent/membership/roster.ts";
 import { Swim } from "../../agent/membership/swim.ts";
 import { VirtualClock } from "../support/virtual-clock.ts";
 
@@ -228,7 +229,7 @@ export class SimulatedNode implements GossipNet {
     );
     const swim = this.swim;
     clock.after(random.unit() * 200, () => {
-      swim.setMembers(this.#pool.addresses);
+      swim.setMembers(Roster.of(this.#pool.addresses));
       swim.start();
     });
   }

@@ -1,0 +1,77 @@
+// The server's member list, sorted by place in the ring. It is immutable and holds no state of any member, so the members of a simulated
+// pool share one. A lookup is a binary search, so a roster needs no index.
+import { placeOf } from "./place.ts";
+
+/** As the server tells it: names and addresses never come from gossip. */
+export interface MemberAddress {
+  readonly name: string;
+  readonly address: string;
+  readonly port: number;
+  /** Differs between two members that had the same name. Absent: unknown. */
+  readonly generation?: string | undefined;
+}
+
+interface Entry extends MemberAddress {
+  readonly place: number;
+}
+
+export class Roster {
+  readonly entries: readonly Entry[];
+
+  private constructor(entries: readonly Entry[]) {
+    this.entries = entries;
+  }
+
+  /** Of two members with one name the last counts. */
+  static of(members: readonly MemberAddress[]): Roster {
+    const unique = new Map(members.map((member) => [member.name, entryOf(member)]));
+    return new Roster([...unique.values()].sort((a, b) => (isBefore(a, b.place, b.name) ? -1 : 1)));
+  }
+
+  get size(): number {
+    return this.entries.length;
+  }
+
+  get(name: string): MemberAddress | undefined {
+    const entry = this.entries[this.indexOf(name)];
+    return entry?.name === name ? entry : undefined;
+  }
+
+  /** The index that the name has, or would have. */
+  indexOf(name: string): number {
+    return search(this.entries, name);
+  }
+
+  /** Removes first, then adds or replaces. */
+  changed(put: readonly MemberAddress[], remove: readonly string[]): Roster {
+    const entries = this.entries.slice();
+    for (const name of remove) {
+      const at = search(entries, name);
+      if (entries[at]?.name === name) entries.splice(at, 1);
+    }
+    for (const member of put) {
+      const at = search(entries, member.name);
+      entries.splice(at, entries[at]?.name === member.name ? 1 : 0, entryOf(member));
+    }
+    return new Roster(entries);
+  }
+}
+
+function entryOf({ name, address, port, generation }: MemberAddress): Entry {
+  return { name, address, port, generation, place: placeOf(name) };
+}
+
+const isBefore = (entry: Entry, place: number, name: string): boolean =>
+  entry.place < place || (entry.place === place && entry.name < name);
+
+function search(entries: readonly Entry[], name: string): number {
+  const place = placeOf(name);
+  let low = 0;
+  let high = entries.length;
+  while (low < high) {
+    const middle = (low + high) >> 1;
+    if (isBefore(entries[middle] as Entry, place, name)) low = middle + 1;
+    else high = middle;
+  }
+  return low;
+}

@@ -1,0 +1,79 @@
+// Member lists, named by the hash of their content, and the differences between recent ones. All sessions share these values.
+import { createHash } from "node:crypto";
+import { GOSSIP_MEMBERS_MAX, type MemberChange } from "../../agent/api/gossip.ts";
+import type { HostRecord } from "../store/store.ts";
+
+export type ListedHost = Pick<HostRecord, "name" | "addresses" | "memberSinceMs">;
+
+export interface MemberList {
+  readonly tag: string;
+  /** As MemberChange.put, sorted. */
+  readonly entries: readonly string[];
+}
+
+/** The server takes one place. */
+export const POOLED_HOSTS_MAX = GOSSIP_MEMBERS_MAX - 1;
+/** An agent with an older list gets a whole one. A list costs 8 bytes a member, because lists share their strings. */
+const LISTS_KEPT = 64;
+
+/** 96 bits. */
+export const tagOf = (lines: readonly string[]): string =>
+  createHash("sha256").update(lines.join("\n")).digest("base64url").slice(0, 16);
+
+export const nameOfEntry = (entry: string): string => entry.slice(0, entry.indexOf(" "));
+
+export class MemberLists {
+  /** By tag, the most recently used last. */
+  readonly #lists = new Map<string, MemberList>();
+  /** By both tags. */
+  readonly #changes = new Map<string, MemberChange>();
+  #strings = new Map<string, string>();
+
+  /** Of hosts that have an address. In a full pool the oldest hosts keep their places. */
+  ofHosts(hosts: readonly ListedHost[]): MemberList {
+    const pooled =
+      hosts.length > POOLED_HOSTS_MAX ? hosts.toSorted(byAge).slice(0, POOLED_HOSTS_MAX) : hosts;
+    const entries = pooled.map(entryOf).map((entry) => this.#strings.get(entry) ?? entry);
+    this.#strings = new Map(entries.map((entry) => [entry, entry]));
+    this.#changes.clear();
+    return this.of(entries.sort());
+  }
+
+  /** `entries`: sorted. */
+  of(entries: readonly string[]): MemberList {
+    const list = { tag: tagOf(entries), entries };
+    this.#lists.delete(list.tag);
+    this.#lists.set(list.tag, list);
+    for (const tag of this.#lists.keys()) {
+      if (this.#lists.size <= LISTS_KEPT) break;
+      this.#lists.delete(tag);
+    }
+    return list;
+  }
+
+  /** The delta from the list with that tag, or the whole list if the tag is unknown. */
+  change(from: string, to: MemberList): MemberChange {
+    const base = from === to.tag ? to : this.#lists.get(from);
+    if (base === undefined) return { to: to.tag, put: to.entries, remove: [] };
+    const key = `${from} ${to.tag}`;
+    const change = this.#changes.get(key) ?? difference(base, to);
+    this.#changes.set(key, change);
+    return change;
+  }
+}
+
+function difference(base: MemberList, next: MemberList): MemberChange {
+  const gone = new Set(base.entries);
+  const put = next.entries.filter((entry) => !gone.delete(entry));
+  const replaced = new Set(put.map(nameOfEntry));
+  const remove = [...gone].map(nameOfEntry).filter((name) => !replaced.has(name));
+  return { from: base.tag, to: next.tag, put, remove };
+}
+
+function entryOf({ name, addresses, memberSinceMs }: ListedHost): string {
+  const generation = memberSinceMs === undefined ? "" : ` ${memberSinceMs.toString(36).slice(-4)}`;
+  return `${name} ${addresses[0]}${generation}`;
+}
+
+const byAge = (a: ListedHost, b: ListedHost): number =>
+  (a.memberSinceMs ?? 0) - (b.memberSinceMs ?? 0) || (a.name < b.name ? -1 : 1);
