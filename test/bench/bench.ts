@@ -2,7 +2,7 @@
 // to docs/benchmarks.md. Cases: see CASES and PARTS, and `deno`: some of them again, under that runtime (IRONMESH_DENO=$(bash .ci/deno), and its bundle).
 // FILE: an executable from before, which `idle`, `hop`, `pair`, `young` and `rates` compare with. On 2 cores `idle` takes 80 s, `young` 45 s, and
 // `rates` 4 minutes; with FILE 80 s, 3 and 5 minutes. On 4 cores `young` and `rates` take twice as long.
-import { existsSync, writeFileSync } from "node:fs";
+import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
 import { arrivalCase } from "./arrival-case.ts";
@@ -10,6 +10,7 @@ import { buildBoth } from "./build.ts";
 import { changeCase } from "./change-case.ts";
 import { newConnectionsCase, smallTcpCase } from "./connection-cases.ts";
 import { consulCase } from "./consul-case.ts";
+import { controlSectionOf } from "./control/figures.ts";
 import { datagramCase } from "./datagram-case.ts";
 import { DENO_PACE, underDeno } from "./deno-case.ts";
 import { edgeCase } from "./edge-case.ts";
@@ -140,7 +141,8 @@ try {
   const denoRows = names.includes(DENO) ? await underDeno(lab) : [];
   const text = page(rows, pace, { rows: denoRows, pace: DENO_PACE });
   if (values.only === undefined) {
-    writeFileSync(fileURLToPath(new URL("../../docs/benchmarks.md", import.meta.url)), text);
+    const file = fileURLToPath(new URL("../../docs/benchmarks.md", import.meta.url));
+    writeFileSync(file, text + controlSectionOf(readFileSync(file, "utf8")));
   } else
     console.log(
       `\n${text.slice(text.indexOf(rows.length > 0 ? "## Under load" : "## Under Deno"))}`,

@@ -1,0 +1,112 @@
+// What changes cost a server: one route, one endpoint, one host, and a roll-out of many hosts. The executables take turns.
+import { median } from "../measure.ts";
+import { PROBED, route, type Sizes } from "./documents.ts";
+import type { Figure } from "./figures.ts";
+import { type Contender, type Cost, Fleet } from "./fleet.ts";
+import { askAsHost, inLanes, join, type PreparedMesh } from "./prepared-mesh.ts";
+
+/** A result of each executable that takes part. */
+export type Results<T> = Partial<Record<Contender["name"], T>>;
+export type Fleets = ReadonlyMap<Contender["name"], Fleet>;
+
+/** Hosts of a roll-out that join and load their first version at the same time. */
+const ROLLOUT_AT_ONCE = 40;
+
+export const titleOf = ({ agents, services }: Sizes): string => `${agents} x ${services}`;
+
+export const both = <T>({ before, now }: Results<T>, pick: (result: T) => number) => ({
+  before: before === undefined ? undefined : pick(before),
+  now: now === undefined ? undefined : pick(now),
+});
+
+export async function smallChanges(fleets: Fleets, rounds: number): Promise<Figure[]> {
+  const routes = await inTurns(fleets, rounds, (fleet, round) => {
+    const documents = [route(0, round + 1)];
+    return fleet.measure(() => fleet.server.operate("POST", "/v1/apply", { documents }));
+  });
+  const endpoints = await inTurns(fleets, rounds, (fleet, round) => {
+    const [ready, unready] = round % 2 === 0 ? [[PROBED], []] : [[], [PROBED]];
+    const request = { method: "POST", path: "/v1/readiness", body: { ready, unready } };
+    return fleet.measure(() => askAsHost(fleet.server, 0, fleet.mesh.hosts[0], request));
+  });
+  return Object.entries({ "one route": routes, "one endpoint": endpoints }).flatMap(
+    ([name, costs]) => [
+      { name, ...medians(costs, CPU), isRatio: true, must: 1 / 10, goal: 1 / 50 },
+      { name, ...medians(costs, SENT), isRatio: true, must: 1 / 50, goal: 1 / 100 },
+      { name, ...medians(costs, ACK), must: 1_000, goal: 500 },
+    ],
+  );
+}
+
+/** The host joins a scaling group, so a service gains an endpoint. Its first version counts too. */
+export async function oneHost(fleets: Fleets, rounds: number): Promise<Figure[]> {
+  const turns = await inTurns(fleets, rounds, async (fleet, round) => {
+    const { server, mesh, standIns } = fleet;
+    const index = mesh.sizes.agents + round;
+    let credentials = mesh.hosts[0];
+    const joins = await fleet.measure(async () => {
+      credentials = await join(server, mesh.secrets, index);
+      await fleet.add(index, credentials);
+    });
+    const leaves = await fleet.measure(() => {
+      for (const one of standIns) if (one.index === index) fleet.remove(one);
+      return askAsHost(server, index, credentials, { method: "DELETE", path: "/v1/self" });
+    });
+    return { joins, leaves };
+  });
+  return (["joins", "leaves"] as const).flatMap((event) =>
+    [CPU, BYTES].map(({ measure, of }) => ({
+      ...{ name: `one host ${event}`, measure, isRatio: true, must: 1 / 20, goal: 1 / 100 },
+      ...both(turns, (all) => median(all.map((turn) => of(turn[event])))),
+    })),
+  );
+}
+
+/** `mesh` has all resources and no hosts. */
+export async function rollout(
+  contenders: readonly Contender[],
+  mesh: PreparedMesh,
+): Promise<Figure[]> {
+  const costs: Results<Cost[]> = {};
+  for (const contender of contenders) {
+    const fleet = await Fleet.start(contender, mesh);
+    const arrive = async (i: number): Promise<void> => {
+      await fleet.add(i, await join(fleet.server, mesh.secrets, i));
+    };
+    const all = () => inLanes(mesh.sizes.agents, ROLLOUT_AT_ONCE, arrive);
+    costs[contender.name] = [await fleet.measure(all)];
+    await fleet.stop();
+  }
+  const name = `roll-out, ${titleOf(mesh.sizes)}`;
+  return [
+    { name, ...medians(costs, BYTES), isRatio: true, must: 1 / 50, goal: 1 / 200 },
+    { name, ...medians(costs, CPU) },
+    { name, ...medians(costs, ACK) },
+  ];
+}
+
+interface Measure {
+  readonly measure: string;
+  of(cost: Cost): number;
+}
+const CPU: Measure = { measure: "server CPU ms", of: ({ cpuMs }) => cpuMs };
+const SENT: Measure = { measure: "MB sent", of: ({ sentBytes }) => sentBytes / 1e6 };
+const BYTES: Measure = { measure: "MB, both ways", of: ({ bytes }) => bytes / 1e6 };
+const ACK: Measure = { measure: "last ack, p99, ms", of: ({ ackP99Ms }) => ackP99Ms };
+
+const medians = (costs: Results<Cost[]>, { measure, of }: Measure) => ({
+  measure,
+  ...both(costs, (all) => median(all.map(of))),
+});
+
+async function inTurns<T>(
+  fleets: Fleets,
+  rounds: number,
+  turn: (fleet: Fleet, round: number) => Promise<T>,
+): Promise<Results<T[]>> {
+  const results: Results<T[]> = {};
+  for (let round = 0; round < rounds; round++)
+    for (const [name, fleet] of fleets)
+      results[name] = [...(results[name] ?? []), await turn(fleet, round)];
+  return results;
+}

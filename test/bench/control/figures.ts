@@ -1,0 +1,60 @@
+// The figures of `npm run bench:control`, their table, and their section of docs/benchmarks.md.
+import { markdownTable } from "../table.ts";
+
+/** Lower is better. `must` and `goal` bound `now`, or with `isRatio` its share of `before`. */
+export interface Figure {
+  readonly name: string;
+  readonly measure: string;
+  readonly now: number | undefined;
+  readonly before?: number | undefined;
+  readonly must?: number;
+  readonly goal?: number;
+  readonly isRatio?: boolean;
+}
+
+export const SECTION_TITLE = "## The control plane";
+
+function verdict({ now, before, must, goal, isRatio }: Figure): string {
+  const value = isRatio === true ? (now ?? Number.NaN) / (before ?? Number.NaN) : now;
+  if (must === undefined || value === undefined || Number.isNaN(value)) return "";
+  if (value > must) return "**missed**";
+  return goal !== undefined && value <= goal ? "held, goal too" : "held";
+}
+
+export function figureTable(figures: readonly Figure[]): string {
+  const cells = figures.map((figure) => {
+    const { name, measure, now, before, must, goal, isRatio } = figure;
+    const bound = isRatio === true ? fraction : shown;
+    const ratio = now && before ? fraction(now / before) : "";
+    return [
+      name,
+      measure,
+      shown(before),
+      shown(now),
+      ratio,
+      bound(must),
+      bound(goal),
+      verdict(figure),
+    ];
+  });
+  return markdownTable(
+    ["case", "measure", "before", "now", "ratio", "must", "goal", "result"],
+    cells,
+  );
+}
+
+const shown = (value: number | undefined): string =>
+  value === undefined ? "" : `${value < 100 ? Number(value.toPrecision(3)) : Math.round(value)}`;
+
+const fraction = (value: number | undefined): string =>
+  value === undefined || value >= 0.5 ? shown(value) : `1/${shown(1 / value)}`;
+
+/** The page's section with these figures, which is its last; empty if it has none. */
+export function controlSectionOf(page: string): string {
+  const at = page.indexOf(`\n${SECTION_TITLE}\n`);
+  return at < 0 ? "" : page.slice(at);
+}
+
+/** Replaces the section, and leaves the rest of the page as it is. */
+export const withControlSection = (page: string, text: string): string =>
+  `${page.slice(0, page.length - controlSectionOf(page).length)}\n${SECTION_TITLE}\n\n${text}\n`;

@@ -1,0 +1,99 @@
+// A server with its stand-ins, and how one event in it is measured.
+import { setTimeout } from "node:timers/promises";
+import type { MeshStatus } from "../../../agent/api/operator-api.ts";
+import type { Credentials } from "../../support/config-server-client.ts";
+import { share } from "../measure.ts";
+import { hostName } from "./documents.ts";
+import { copyState, inLanes, type PreparedMesh } from "./prepared-mesh.ts";
+import { Server, type Usage, usedSince } from "./server.ts";
+import { StandIn } from "./stand-in.ts";
+
+/** One executable. */
+export interface Contender {
+  readonly name: "before" | "now";
+  readonly meshctl: readonly string[];
+  /** For its state directories. */
+  readonly directory: string;
+}
+
+export interface Cost extends Usage {
+  /** From the start of the event; 0 if no host got a version. */
+  readonly ackP99Ms: number;
+}
+
+/** An event is over after this long without a message. A server gathers changes of members for up to 1 ms a host. */
+const quietMs = (hosts: number): number => 500 + Math.min(2_000, hosts);
+const CURRENT_MAX_MS = 600_000;
+const CONNECTS_AT_ONCE = 20;
+
+export class Fleet {
+  readonly server: Server;
+  readonly mesh: PreparedMesh;
+  readonly standIns = new Set<StandIn>();
+
+  private constructor(server: Server, mesh: PreparedMesh) {
+    this.server = server;
+    this.mesh = mesh;
+  }
+
+  /** Resolves when all hosts that have joined are current. */
+  static async start(contender: Contender, mesh: PreparedMesh): Promise<Fleet> {
+    const server = new Server(contender.meshctl, copyState(mesh, contender.directory));
+    const fleet = new Fleet(await server.start(), mesh);
+    await inLanes(mesh.hosts.length, CONNECTS_AT_ONCE, async (i) => {
+      await fleet.add(i, mesh.hosts[i] as Credentials);
+    });
+    await fleet.settle();
+    return fleet;
+  }
+
+  /** Resolves at its first version. */
+  async add(index: number, credentials: Credentials): Promise<StandIn> {
+    const standIn = new StandIn(index, credentials, this.server);
+    this.standIns.add(standIn);
+    await standIn.start();
+    return standIn;
+  }
+
+  remove(standIn: StandIn): void {
+    standIn.stop();
+    this.standIns.delete(standIn);
+  }
+
+  /** What the server uses from the start of `event` until all hosts are current. */
+  async measure(event: () => Promise<unknown>): Promise<Cost> {
+    const [before, startMs] = [this.server.usage, performance.now()];
+    await event();
+    const used = usedSince(before, await this.settle());
+    const acks = [...this.standIns].map(({ ackedAtMs }) => ackedAtMs - startMs);
+    const sorted = acks.filter((ms) => ms > 0).sort((a, b) => a - b);
+    return { ...used, ackP99Ms: sorted.length === 0 ? 0 : share(sorted, 0.99) };
+  }
+
+  /** Waits until the server is quiet and shows all hosts as current. Returns its usage before that last question. */
+  async settle(): Promise<Usage> {
+    const untilMs = performance.now() + CURRENT_MAX_MS;
+    while (performance.now() < untilMs) {
+      const sinceMs = performance.now();
+      await setTimeout(quietMs(this.standIns.size));
+      const failure = [...this.standIns].find((one) => one.failure !== undefined)?.failure;
+      if (failure !== undefined) throw new Error(failure);
+      const isQuiet = () => [...this.standIns].every(({ heardAtMs }) => heardAtMs < sinceMs);
+      if (!isQuiet()) continue;
+      const { usage } = this.server;
+      if ((await this.#isCurrent()) && isQuiet()) return usage;
+    }
+    throw new Error(`not all hosts are current after ${CURRENT_MAX_MS / 1_000} s`);
+  }
+
+  async stop(): Promise<void> {
+    for (const standIn of this.standIns) standIn.stop();
+    await this.server.stop();
+  }
+
+  async #isCurrent(): Promise<boolean> {
+    const { version, hosts } = await this.server.operate<MeshStatus>("GET", "/v1/status");
+    const current = new Set(hosts.flatMap((one) => (one.ackedVersion === version ? one.name : [])));
+    return [...this.standIns].every(({ index }) => current.has(hostName(index)));
+  }
+}

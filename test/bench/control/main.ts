@@ -1,0 +1,137 @@
+// `npm run bench:control`: what the control plane costs with many hosts, beside an older executable. USAGE lists the options.
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { cpus, loadavg, tmpdir } from "node:os";
+import { resolve } from "node:path";
+import { parseArgs } from "node:util";
+import { both, oneHost, rollout, smallChanges, titleOf } from "./change-cases.ts";
+import { TEAMS } from "./documents.ts";
+import { BEFORE, buildNow, commandOf } from "./executables.ts";
+import { type Figure, figureTable, withControlSection } from "./figures.ts";
+import { type Contender, Fleet } from "./fleet.ts";
+import { enterNamespaces } from "./network.ts";
+import { prepareMesh } from "./prepared-mesh.ts";
+
+const CASES = ["change", "host", "memory", "rollout"] as const;
+const PAGE = "docs/benchmarks.md";
+const USAGE = `npm run bench:control -- [OPTION]...
+  --only CASE,...         of ${CASES.join(", ")}; default all
+  --agents N              default 1000, at least ${TEAMS}; a host has room for 99 services, and each runs on two
+  --services N            default 2000
+  --rollout N             hosts of the roll-out; default 600
+  --rollout-services N    default: as --services
+  --rounds N              default 3
+  --meshctl FILE          the executable, or cli/main.ts; default: build dist/meshctl
+  --old FILE|REVISION     the executable of before; default ${BEFORE}; "none" measures one executable alone
+  --keep DIRECTORY        keeps prepared meshes there, and reuses them
+  --json                  prints the figures as JSON
+  --write                 writes them to ${PAGE}; default: only without --only and without other sizes`;
+
+const text = { type: "string" } as const;
+const flag = { type: "boolean", default: false } as const;
+const { values } = parseArgs({
+  options: {
+    ...{ only: text, agents: text, services: text, rollout: text, "rollout-services": text },
+    ...{ rounds: text, meshctl: text, old: text, keep: text, json: flag, write: flag, help: flag },
+  },
+});
+
+function fail(message: string): never {
+  console.error(`bench:control: ${message}\n\n${USAGE}`);
+  process.exit(2);
+}
+
+function count(name: keyof typeof values, otherwise: number, least: number): number {
+  const value = Number(values[name] ?? otherwise);
+  if (Number.isInteger(value) && value >= least) return value;
+  return fail(`--${name} must be a whole number of at least ${least}`);
+}
+
+if (values.help) {
+  console.log(USAGE);
+  process.exit(0);
+}
+const sizes = {
+  agents: count("agents", 1_000, TEAMS),
+  services: count("services", 2_000, TEAMS + 1),
+};
+const rolloutSizes = {
+  agents: count("rollout", 600, TEAMS),
+  services: count("rollout-services", sizes.services, TEAMS + 1),
+};
+const rounds = count("rounds", 3, 1);
+const wanted = new Set(values.only?.split(",") ?? CASES);
+for (const name of wanted) if (!CASES.some((one) => one === name)) fail(`there is no case ${name}`);
+if (process.getuid?.() !== 0) fail("it makes network namespaces: run it as root");
+enterNamespaces();
+
+const loadBefore = loadavg()[0] ?? 0;
+const directory = mkdtempSync(`${tmpdir()}/ironmesh-bench-control-`);
+process.on("exit", () => rmSync(directory, { recursive: true, force: true }));
+for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
+const kept = resolve(values.keep ?? directory);
+mkdirSync(kept, { recursive: true });
+const now: Contender = { name: "now", meshctl: commandOf(values.meshctl ?? buildNow()), directory };
+const old = values.old ?? BEFORE;
+const contenders: readonly Contender[] =
+  old === "none" ? [now] : [{ name: "before", meshctl: commandOf(old), directory }, now];
+/** The older executable makes the state, because the newer one must read it. */
+const maker = (contenders[0] ?? now).meshctl;
+const figures: Figure[] = [];
+
+async function timed<T>(name: string, task: () => Promise<T>): Promise<T> {
+  const startMs = performance.now();
+  const result = await task();
+  console.error(`bench:control: ${name} took ${Math.round((performance.now() - startMs) / 1e3)} s`);
+  return result;
+}
+
+/** Prints each case's figures at once, so that a later failure does not lose them. */
+async function run(name: (typeof CASES)[number], task: () => Promise<Figure[]>): Promise<void> {
+  if (!wanted.has(name)) return;
+  const found = await timed(name, task);
+  if (wanted.size > 1) console.error(figureTable(found));
+  figures.push(...found);
+}
+
+if (["change", "host", "memory"].some((name) => wanted.has(name))) {
+  const mesh = await timed("preparing", () => prepareMesh(maker, kept, sizes, sizes.agents));
+  const fleets = new Map<Contender["name"], Fleet>();
+  for (const one of contenders)
+    fleets.set(one.name, await timed(`connecting (${one.name})`, () => Fleet.start(one, mesh)));
+  await run("change", () => smallChanges(fleets, rounds));
+  await run("host", () => oneHost(fleets, rounds));
+  await run("memory", async () => {
+    await Bun.sleep(15_000);
+    const all = Object.fromEntries(fleets);
+    const of = (field: "VmRSS" | "VmHWM") => both<Fleet>(all, ({ server }) => server.memory(field));
+    return [
+      { name: "server", measure: "peak RSS MB", ...of("VmHWM"), must: 600, goal: 300 },
+      { name: "server at rest", measure: "RSS MB", ...of("VmRSS"), must: 400, goal: 200 },
+    ];
+  });
+  for (const fleet of fleets.values()) await fleet.stop();
+}
+await run("rollout", async () =>
+  rollout(contenders, await prepareMesh(maker, kept, rolloutSizes, 0)),
+);
+
+const versionOf = ({ meshctl }: Contender): string =>
+  Bun.spawnSync([...meshctl, "--version"])
+    .stdout.toString()
+    .trim();
+const section =
+  (): string => `Written by \`npm run bench:control\`; do not edit. Date: ${new Date().toISOString().slice(0, 10)}.
+
+- machine: ${cpus().length} cores (${cpus()[0]?.model.trim()}); load average at the start: ${loadBefore.toFixed(1)}
+- ${contenders.map((one) => `${one.name}: ${versionOf(one)}`).join("; ")}
+- agents x services: ${titleOf(sizes)}; medians of ${rounds} rounds in turns; the mesh is in \`test/bench/control/documents.ts\`
+- Agents are light stand-ins with real mTLS sessions. They acknowledge at once, and do not gossip. They share the machine with the servers.
+- Bytes are counted on the server's network interface, with all headers. CPU is the scheduler's count for the server's process.
+
+${figureTable(figures)}`;
+
+console.log(values.json ? JSON.stringify(figures) : figureTable(figures));
+const isWhole = [values.only, values.agents, values.services, values.rollout].every((one) => !one);
+if (values.write || (isWhole && contenders.length > 1))
+  writeFileSync(PAGE, withControlSection(readFileSync(PAGE, "utf8"), section()));
+process.exit(0);

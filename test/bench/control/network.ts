@@ -1,0 +1,49 @@
+// The benchmark's network. The benchmark runs in namespaces of its own (network, mounts, pids), so nothing outlives it and runs never meet.
+// Stand-ins have addresses in the benchmark's namespace. Each server has its own namespace, with one cable to them and one to Consul.
+import { execFileSync, spawnSync } from "node:child_process";
+
+const INSIDE = "IRONMESH_BENCH_CONTROL_INSIDE";
+
+/** Starts this program again in new namespaces and exits with its code. Returns only there. */
+export function enterNamespaces(): void {
+  if (process.env[INSIDE] === undefined) {
+    const flags = ["--net", "--pid", "--fork", "--kill-child", "--mount-proc"];
+    const command = ["--pdeathsig", "KILL", "unshare", ...flags, ...process.argv];
+    const env = { ...process.env, [INSIDE]: "1" };
+    process.exit(spawnSync("setpriv", command, { env, stdio: "inherit" }).status ?? 1);
+  }
+  shell(`
+    mkdir -p /run/netns; mount -t tmpfs none /run/netns
+    ip link set lo up
+    ip route add local 10.80.0.0/16 dev lo
+    ip address add ${CONSUL_ADDRESS}/32 dev lo`);
+}
+
+export const CONSUL_ADDRESS = "10.83.0.1";
+export const addressOfHost = (index: number): string =>
+  `10.80.${Math.floor(index / 250)}.${1 + (index % 250)}`;
+
+export interface Machine {
+  readonly namespace: string;
+  readonly address: string;
+}
+
+let machines = 0;
+
+/** In the new namespace `eth0` leads to the stand-ins, and `eth1` to Consul. */
+export function addMachine(): Machine {
+  const n = machines++;
+  const namespace = `server-${n}`;
+  const cable = (inner: string, network: string, route: string): string => `
+    ip link add ${inner}-${n} type veth peer name ${inner} netns ${namespace}
+    ip address add ${network}.1/24 dev ${inner}-${n}; ip link set ${inner}-${n} up
+    ip -n ${namespace} address add ${network}.2/24 dev ${inner}; ip -n ${namespace} link set ${inner} up
+    ip -n ${namespace} route add ${route} via ${network}.1`;
+  shell(`
+    ip netns add ${namespace}; ip -n ${namespace} link set lo up
+    ${cable("eth0", `10.81.${n}`, "default")}
+    ${cable("eth1", `10.82.${n}`, CONSUL_ADDRESS)}`);
+  return { namespace, address: `10.81.${n}.2` };
+}
+
+const shell = (script: string): void => void execFileSync("sh", ["-ec", script]);

@@ -1,0 +1,119 @@
+// A server's state directory with a whole mesh in it, made once and copied for each server. Hosts really join, but before any resource is
+// applied and any session is open: then a join is cheap for every executable.
+import { cpSync, existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { Agent } from "node:https";
+import { parseJoinToken } from "../../../agent/api/join-token.ts";
+import type { JoinResponse } from "../../../agent/api/session.ts";
+import { hostIdentity } from "../../../agent/api/spiffe.ts";
+import { createCsr } from "../../../agent/pki/x509.ts";
+import { TRUST_DOMAIN_DEFAULT } from "../../../registry/main.ts";
+import { ask, type Credentials } from "../../support/config-server-client.ts";
+import { hostName, meshDocuments, type Sizes, TEAMS, teamOf } from "./documents.ts";
+import { addressOfHost } from "./network.ts";
+import { Server } from "./server.ts";
+
+export interface PreparedMesh {
+  readonly sizes: Sizes;
+  readonly stateDir: string;
+  readonly atMs: number;
+  /** Of each team's group token, by the team's name. Also of a token for each host that has not joined: Workloads reserve their names. */
+  readonly secrets: Readonly<Record<string, string>>;
+  /** Of the hosts that have joined, by their number. */
+  readonly hosts: readonly Credentials[];
+}
+
+/** Certificates and tokens last a day. */
+const REUSED_MAX_MS = 12 * 3_600_000;
+const JOINS_AT_ONCE = 4;
+
+/** `joined`: how many of the hosts are members already. A mesh that an earlier run left in `directory` is used again. */
+export async function prepareMesh(
+  meshctl: readonly string[],
+  directory: string,
+  sizes: Sizes,
+  joined: number,
+): Promise<PreparedMesh> {
+  const stateDir = `${directory}/mesh-${sizes.agents}-${sizes.services}-${joined}`;
+  const note = `${stateDir}.json`;
+  if (existsSync(note)) {
+    const kept: PreparedMesh = JSON.parse(readFileSync(note, "utf8"));
+    if (Date.now() - kept.atMs < REUSED_MAX_MS) return { ...kept, stateDir };
+  }
+  rmSync(stateDir, { recursive: true, force: true });
+  mkdirSync(stateDir, { recursive: true });
+  const server = await new Server(meshctl, stateDir).start();
+  const secrets: Record<string, string> = {};
+  for (let team = 0; team < TEAMS; team++) {
+    const group = { name: teamOf(team), hostsMax: 10_000 };
+    secrets[group.name] = await secretOf(server, group.name, { host: "host-*", group });
+  }
+  for (let i = joined; i < sizes.agents; i++)
+    secrets[hostName(i)] = await secretOf(server, teamOf(i), { host: hostName(i) });
+  const hosts: Credentials[] = [];
+  await inLanes(joined, JOINS_AT_ONCE, async (i) => {
+    hosts[i] = await join(server, secrets, i);
+  });
+  await server.operate("POST", "/v1/apply", { documents: meshDocuments(sizes) });
+  await server.stop("SIGTERM");
+  const mesh = { sizes, stateDir, atMs: Date.now(), secrets, hosts };
+  await Bun.write(note, JSON.stringify(mesh));
+  return mesh;
+}
+
+/** Returns a new state directory below `directory`. */
+export function copyState({ stateDir }: Pick<PreparedMesh, "stateDir">, directory: string): string {
+  const copy = mkdtempSync(`${directory}/server-`);
+  cpSync(stateDir, copy, { recursive: true });
+  return copy;
+}
+
+async function secretOf(server: Server, team: string, whom: object): Promise<string> {
+  const made = await server.operate<{ token: string }>("POST", "/v1/tokens", {
+    ...{ serviceAccounts: [`${team}/app`], ttlSeconds: 86_400, labels: { team } },
+    ...whom,
+  });
+  const token = parseJoinToken(made.token);
+  if (!token.ok) throw new Error(token.error);
+  return token.value.secret;
+}
+
+/** Joins host number `index` from its own address. */
+export async function join(
+  server: Server,
+  secrets: PreparedMesh["secrets"],
+  index: number,
+): Promise<Credentials> {
+  const host = hostName(index);
+  const { csrPem, keyPem } = await createCsr(hostIdentity(TRUST_DOMAIN_DEFAULT, host));
+  const request = { secret: secrets[host] ?? secrets[teamOf(index)], host, csr: csrPem };
+  const { certificates } = await askAsHost<JoinResponse>(server, index, undefined, {
+    ...{ method: "POST", path: "/v1/join", body: request },
+  });
+  return { cert: certificates.join(""), key: keyPem };
+}
+
+/** One request on a new connection from that host's address. Rejects unless the answer is 200. */
+export async function askAsHost<T>(
+  server: Server,
+  index: number,
+  host: Credentials | undefined,
+  { method, path, body }: { method: string; path: string; body?: unknown },
+): Promise<T> {
+  const agent = new Agent({ localAddress: addressOfHost(index) });
+  const answer = await ask<T>(server, method, path, body, { agent, ...(host && { host }) });
+  if (answer.status === 200) return answer.body;
+  throw new Error(`${hostName(index)}: ${method} ${path}: ${JSON.stringify(answer.body)}`);
+}
+
+/** Runs `task` for 0 to `count` - 1, at most `lanes` at once. */
+export async function inLanes(
+  count: number,
+  lanes: number,
+  task: (index: number) => Promise<void>,
+): Promise<void> {
+  let next = 0;
+  const lane = async (): Promise<void> => {
+    while (next < count) await task(next++);
+  };
+  await Promise.all(Array.from({ length: lanes }, lane));
+}

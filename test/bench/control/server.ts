@@ -1,0 +1,113 @@
+// One config server under measurement: its process, what it has used so far, and its operator API.
+import { type ChildProcess, spawn } from "node:child_process";
+import { once } from "node:events";
+import { closeSync, openSync, readFileSync } from "node:fs";
+import { Agent } from "node:https";
+import { connect } from "node:net";
+import { setTimeout } from "node:timers/promises";
+import { SERVER_PORT } from "../../../agent/api/session.ts";
+import { ask } from "../../support/config-server-client.ts";
+import { cpuMicros } from "../cpu.ts";
+import { addMachine, type Machine } from "./network.ts";
+
+/** Totals since the start. `bytes`: both directions of the cable to the agents, with the headers of TLS, TCP and IP. */
+export interface Usage {
+  readonly cpuMs: number;
+  readonly bytes: number;
+  readonly sentBytes: number;
+}
+
+const START_MAX_MS = 300_000;
+
+export class Server {
+  readonly url: string;
+  readonly machine: Machine = addMachine();
+  readonly #command: readonly string[];
+  readonly #stateDir: string;
+  readonly #agent = new Agent({ keepAlive: true });
+  #child: ChildProcess | undefined;
+
+  /** `meshctl`: the executable, or a runtime and a script. `words`: further options. */
+  constructor(meshctl: readonly string[], stateDir: string, words: readonly string[] = []) {
+    const { namespace, address } = this.machine;
+    this.url = `https://${address}:${SERVER_PORT}`;
+    this.#stateDir = stateDir;
+    const options = ["--state-dir", stateDir, "--advertise", address, ...words];
+    this.#command = ["netns", "exec", namespace, ...meshctl, "server", ...options];
+  }
+
+  get trustBundle(): readonly string[] {
+    return [JSON.parse(this.#read("local-access.json")).caPem];
+  }
+
+  /** Resolves when its port is open. */
+  async start(): Promise<this> {
+    const log = openSync(`${this.#stateDir}/log`, "a");
+    const child = spawn("ip", this.#command, { stdio: ["ignore", log, log] });
+    closeSync(log);
+    this.#child = child;
+    const untilMs = performance.now() + START_MAX_MS;
+    while (!(await isOpen(this.machine.address))) {
+      if (child.exitCode !== null || performance.now() > untilMs)
+        throw new Error(`the server did not start:\n${this.#read("log").slice(-2_000)}`);
+      await setTimeout(20);
+    }
+    return this;
+  }
+
+  signal(signal: NodeJS.Signals): void {
+    this.#child?.kill(signal);
+  }
+
+  async stop(signal: NodeJS.Signals = "SIGKILL"): Promise<void> {
+    const child = this.#child;
+    this.#child = undefined;
+    this.#agent.destroy();
+    if (child?.kill(signal) === true) await once(child, "exit");
+  }
+
+  get usage(): Usage {
+    const line = /eth0:(.*)/.exec(this.#proc("net/dev"))?.[1] ?? "";
+    const counters = line.trim().split(/\s+/).map(Number);
+    const [received = 0, sentBytes = 0] = [counters[0], counters[8]];
+    const cpuMs = cpuMicros([this.#child?.pid ?? 0]) / 1_000;
+    return { cpuMs, sentBytes, bytes: received + sentBytes };
+  }
+
+  /** In MB. `VmHWM` is the peak since the start. */
+  memory(field: "VmRSS" | "VmHWM"): number {
+    return Number(new RegExp(`${field}:\\s+(\\d+)`).exec(this.#proc("status"))?.[1]) * 1.024e-3;
+  }
+
+  /** Rejects unless the answer is 200. `isFresh`: on a new connection, as each `meshctl` command makes one. */
+  async operate<T>(method: string, path: string, body?: unknown, isFresh = false): Promise<T> {
+    const operator = this.#read("operator-token").trim();
+    const as = isFresh ? { operator } : { operator, agent: this.#agent };
+    const answer = await ask<T>(this, method, path, body, as);
+    if (answer.status === 200) return answer.body;
+    throw new Error(`${method} ${path}: ${JSON.stringify(answer.body).slice(0, 1_000)}`);
+  }
+
+  #read(file: string): string {
+    return readFileSync(`${this.#stateDir}/${file}`, "utf8");
+  }
+
+  #proc(file: string): string {
+    return readFileSync(`/proc/${this.#child?.pid}/${file}`, "latin1");
+  }
+}
+
+export const usedSince = (before: Usage, now: Usage): Usage => ({
+  cpuMs: now.cpuMs - before.cpuMs,
+  bytes: now.bytes - before.bytes,
+  sentBytes: now.sentBytes - before.sentBytes,
+});
+
+const isOpen = (host: string): Promise<boolean> =>
+  new Promise((resolve) => {
+    const socket = connect({ host, port: SERVER_PORT }, () => {
+      socket.destroy();
+      resolve(true);
+    });
+    socket.on("error", () => resolve(false));
+  });
