@@ -75,7 +75,7 @@ const PLAINTEXT: Advice = [
   "plaintext callers bypass the policies; Consul admits them only at sidecars in transparent mode",
   "set MutualTLSMode to strict unless the service needs such callers",
 ];
-const EXTENSION: Advice = [
+export const EXTENSION: Advice = [
   "differs",
   "agents run no Envoy extensions",
   "use the agents' access log, or a ServiceEntry for an outside function",

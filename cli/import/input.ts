@@ -21,7 +21,7 @@ export interface Upstream {
   readonly name: string;
   readonly localPort: number;
   readonly isQuery: boolean;
-  /** In another datacenter or peer. */
+  /** In another datacenter, peer, partition or namespace. */
   readonly isRemote: boolean;
 }
 

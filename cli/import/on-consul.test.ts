@@ -7,6 +7,7 @@ import fc from "fast-check";
 import type { VirtualServiceSpec } from "../../agent/api/virtual-service.ts";
 import { meshctl } from "../../test/support/cli-terminal.ts";
 import { consulExecutable, TestConsul } from "../../test/support/consul.ts";
+import { eventually } from "../../test/support/hosts.ts";
 import { judgeOf, l4Intentions, runImport, SERVICES } from "../../test/support/imported-mesh.ts";
 import { testServerPem } from "../../test/support/test-pki.ts";
 
@@ -233,4 +234,33 @@ if (isFull)
     const { resources, lost } = await runImport([], { env: envOf(open) });
     expect(judgeOf(resources, ["pay"])("web", "pay")).toBe(false);
     expect(lost).toEqual(expect.arrayContaining(["refuses sidecar/pay", "refuses service/pay"]));
+  });
+
+if (isFull)
+  test("every setting of a sidecar's registration is listed", async () => {
+    const Config = { limits: { max_connections: 5 }, connect_timeout_ms: 100, envoy_odd: "x" };
+    await open.ask("PUT", "/v1/agent/service/register", {
+      ...{ Kind: "connect-proxy", Name: "cart-sidecar-proxy", Port: 21_002 },
+      Weights: { Passing: 3, Warning: 1 },
+      Proxy: {
+        ...{ DestinationServiceName: "cart", DestinationServiceID: "cart-1" },
+        ...{ LocalServiceAddress: "127.0.0.1", LocalServicePort: 8080 },
+        Config: { protocol: "http", local_request_timeout_ms: 9 },
+        Expose: { Checks: true },
+        Upstreams: [{ DestinationName: "db", LocalBindPort: 9193, Config }],
+      },
+    });
+    await eventually("Consul's catalog has the sidecar", async () =>
+      JSON.stringify(await open.ask("GET", "/v1/catalog/services")).includes("cart"),
+    );
+    const { lost } = await runImport([], { env: envOf(open) });
+    expect(lost.filter((line) => line.includes("sidecar/cart"))).toEqual([
+      "refuses sidecar/cart ServiceProxy.Expose",
+      "differs sidecar/cart ServiceProxy.Config.local_request_timeout_ms",
+      "differs sidecar/cart ServiceProxy.Upstreams[0].Config.connect_timeout_ms",
+      "differs sidecar/cart ServiceProxy.Upstreams[0].Config.envoy_odd",
+      "differs sidecar/cart ServiceProxy.Upstreams[0].Config.limits",
+      "differs sidecar/cart ServiceWeights",
+      "todo sidecar/cart ServiceProxy.Config.protocol",
+    ]);
   });

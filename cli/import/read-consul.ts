@@ -9,6 +9,7 @@ import { KINDS } from "./entries.ts";
 import { Fields } from "./fields.ts";
 import type { ConsulInput, Registered, Upstream, Verdict } from "./input.ts";
 import type { Loss } from "./losses.ts";
+import { loseRegistration } from "./sidecars.ts";
 
 const SERVICES_MAX = 20_000;
 const REQUESTS_AT_ONCE = 8;
@@ -52,7 +53,7 @@ export async function readConsul(asked: Asked): Promise<ConsulInput> {
     namespace,
     partition,
     datacenter: asked.datacenter ?? (config.text("Datacenter") || undefined),
-    catalog: await readCatalog(api),
+    catalog: await readCatalog(api, losses),
     losses,
   };
 }
@@ -173,7 +174,7 @@ function settle(found: Verdict | undefined, given: Verdict | undefined): Verdict
   );
 }
 
-async function readCatalog(api: Api): Promise<ReadonlyMap<string, Registered>> {
+async function readCatalog(api: Api, losses: Loss[]): Promise<ReadonlyMap<string, Registered>> {
   const listed = await api.read("/v1/catalog/services");
   const left = Object.keys(isMapping(listed) ? listed : {});
   if (left.length > SERVICES_MAX)
@@ -182,7 +183,8 @@ async function readCatalog(api: Api): Promise<ReadonlyMap<string, Registered>> {
   const lane = async (): Promise<void> => {
     for (let name = left.pop(); name !== undefined; name = left.pop()) {
       const path = `/v1/catalog/service/${encodeURIComponent(name)}`;
-      for (const instance of await api.list(path)) addInstance(found, api.fields(path, instance));
+      for (const value of await api.list(path))
+        addInstance(found, new Fields(value, { place: undefined, entry: path, losses }));
     }
   };
   await Promise.all(Array.from({ length: REQUESTS_AT_ONCE }, lane));
@@ -192,15 +194,15 @@ async function readCatalog(api: Api): Promise<ReadonlyMap<string, Registered>> {
 function addInstance(found: Map<string, Registered>, instance: Fields): void {
   const kind = instance.text("ServiceKind");
   const isProxy = kind === "connect-proxy";
-  if (!isProxy && kind !== "") return;
   const proxy = instance.child("ServiceProxy");
   const name = isProxy ? proxy.text("DestinationServiceName") : instance.text("ServiceName");
+  const own = proxy.children("Upstreams").map((one) => upstreamOf(one, instance));
+  instance.origin.entry = `${isProxy ? "sidecar" : kind}/${name}`;
+  if (kind !== "") loseRegistration(instance);
+  if (!isProxy && kind !== "") return;
   const { ports = [], isMeshed = false, isGuarded = false, upstreams = [] } = found.get(name) ?? {};
   const port = isProxy ? 0 : instance.number("ServicePort");
-  const all = [
-    ...upstreams,
-    ...proxy.children("Upstreams").map((one) => upstreamOf(one, instance)),
-  ];
+  const all = [...upstreams, ...own];
   found.set(name, {
     ports: port === 0 || ports.includes(port) ? ports : [...ports, port],
     isMeshed: isMeshed || isProxy || instance.child("ServiceConnect").flag("Native"),
@@ -212,11 +214,20 @@ function addInstance(found: Map<string, Registered>, instance: Fields): void {
   });
 }
 
-const upstreamOf = (upstream: Fields, instance: Fields): Upstream => ({
-  name: upstream.text("DestinationName"),
-  localPort: upstream.number("LocalBindPort"),
-  isQuery: upstream.text("DestinationType") === "prepared_query",
-  isRemote:
-    upstream.has("DestinationPeer") ||
-    !["", instance.text("Datacenter")].includes(upstream.text("Datacenter")),
-});
+function upstreamOf(upstream: Fields, instance: Fields): Upstream {
+  const isOther = (field: string, own: string): boolean =>
+    !["", instance.text(own) || "default"].includes(upstream.text(field));
+  // A list, so that every field counts as read.
+  const differences = [
+    upstream.text("DestinationPeer") !== "",
+    isOther("Datacenter", "Datacenter"),
+    isOther("DestinationNamespace", "Namespace"),
+    isOther("DestinationPartition", "Partition"),
+  ];
+  return {
+    name: upstream.text("DestinationName"),
+    localPort: upstream.number("LocalBindPort"),
+    isQuery: upstream.text("DestinationType") === "prepared_query",
+    isRemote: differences.includes(true),
+  };
+}

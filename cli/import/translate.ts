@@ -133,7 +133,7 @@ function upstreamAdvice(draft: Draft, { name, localPort, isQuery, isRemote }: Up
   if (isRemote)
     return [
       "refuses",
-      `${gone} for the upstream ${name} of another datacenter or peer`,
+      `${gone} for the upstream ${name} of another datacenter, peer, partition or namespace`,
       "declare that service in this mesh under another name, and let the app dial it",
     ];
   return isQuery
