@@ -8,7 +8,13 @@ import { VirtualClock } from "../../test/support/virtual-clock.ts";
 import { SILENT_LOG } from "../base/log.ts";
 import { err, ok } from "../base/result.ts";
 import { findBuilds } from "../os/builds.ts";
-import { BuildSwitch, REVERT_AGAIN_MS, REVERT_GRACE_MS, troubleOf } from "./build-switch.ts";
+import {
+  BuildSwitch,
+  PROVEN_AFTER_MS,
+  REVERT_AGAIN_MS,
+  REVERT_GRACE_MS,
+  troubleOf,
+} from "./build-switch.ts";
 import { parseServerMessage } from "./server-messages.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "im-builds-"));
@@ -22,6 +28,7 @@ class Host {
   isStartable = true;
   isAlive = true;
   isStuck = false;
+  trouble: string | undefined;
 
   constructor() {
     this.install("1.0");
@@ -44,7 +51,7 @@ class Host {
     return new BuildSwitch(
       { trialMs },
       {
-        ...{ clock: this.clock, timers: this.clock, log: SILENT_LOG, trouble: () => undefined },
+        ...{ clock: this.clock, timers: this.clock, log: SILENT_LOG, trouble: () => this.trouble },
         builds: this.buildsAt(executable),
         start: async (target) => {
           if (this.isStuck) await new Promise(() => {});
@@ -205,4 +212,27 @@ test("a failed redirect fails a trial, and the weaker guard of an old kernel doe
   const redirect = { ...status.redirect, problem: "no table owners" };
   expect(troubleOf({ ...status, redirect })).toBeUndefined();
   expect(troubleOf({ ...status, redirect: { ...redirect, hasFailed: true } })).toContain("failed");
+});
+
+test.each<[string, number, string | undefined, string]>([
+  ["ran briefly", PROVEN_AFTER_MS - 1, undefined, "1.0"],
+  ["was never healthy", 3 * PROVEN_AFTER_MS, "the redirect failed", "1.0"],
+  ["proved itself", PROVEN_AFTER_MS, undefined, "2.0"],
+])("the way back from 3.0, after a 2.0 that %s", async (_, ms, trouble, previous) => {
+  const host = new Host();
+  host.trouble = trouble;
+  await host.agent.upgrade();
+  host.clock.pass(ms);
+  host.install("3.0");
+  await host.agent.upgrade();
+  expect(host.agent.status).toMatchObject({ running: "3.0", previous });
+});
+
+test("a build that passed its trial is the way back at once", async () => {
+  const host = new Host();
+  await host.try();
+  host.agent.order({ action: "keep", build: "2.0" });
+  host.install("3.0");
+  await host.agent.upgrade();
+  expect(host.agent.status).toMatchObject({ running: "3.0", previous: "2.0" });
 });

@@ -6,6 +6,7 @@
 // A trial does not move the pin, so every start by systemd ends it. The process that started a trial stays as its supervisor.
 // It kills a successor that misses its deadline, so the way back does not depend on the new build.
 // If the pinned build fails to start, the build on trial keeps serving: a kill could leave the host without an agent.
+// A build that was pinned without a trial is unproven at first. It does not replace the previous build, so bad builds cannot evict a good one.
 import type { AgentStatus } from "../api/admin.ts";
 import {
   type HostBuilds,
@@ -40,6 +41,8 @@ const SUPERVISE_EVERY_MS = 250;
 export const REVERT_GRACE_MS = 45_000;
 /** Time between two attempts to start a pinned build that has failed to start. */
 export const REVERT_AGAIN_MS = 60_000;
+/** A build has proved itself if it is healthy after running this long without a restart. */
+export const PROVEN_AFTER_MS = 600_000;
 const NOT_PACKAGED = "its agent was not installed from a package";
 const BUSY = "an upgrade is already running on this host: try again";
 
@@ -64,12 +67,26 @@ export class BuildSwitch {
     const { builds, log } = this.#deps;
     this.#isBusy = false;
     if (builds === undefined) return;
-    if (this.#trialMs === undefined) {
-      const pinned = pin(builds);
-      if (!pinned.ok) log.error("cannot pin the running build", { reason: pinned.error });
+    if (this.#trialMs !== undefined) {
+      this.#revertAfter(this.#trialMs, builds);
       return;
     }
-    this.#revertAfter(this.#trialMs, builds);
+    const { running } = builds;
+    const isNew = ![builds.read("pinned"), builds.read("previous")].includes(running);
+    const pinned = pin(builds);
+    if (!pinned.ok) log.error("cannot pin the running build", { reason: pinned.error });
+    else if (isNew) writing(() => builds.write("unproven", running));
+    this.#proveLater(builds);
+  }
+
+  #proveLater(builds: Builds): void {
+    const { timers, trouble } = this.#deps;
+    if (builds.read("unproven") !== builds.running) return;
+    timers.after(PROVEN_AFTER_MS, () => {
+      // A process that has handed over stays busy, and proves nothing while it drains.
+      if (this.#isBusy || trouble() !== undefined) this.#proveLater(builds);
+      else writing(() => builds.write("unproven", undefined));
+    });
   }
 
   #revertAfter(ms: number, builds: Builds): void {
@@ -164,6 +181,7 @@ export class BuildSwitch {
     if (build !== builds.running) return err(`it runs ${builds.running}, not ${build}`);
     const pinned = pin(builds);
     if (!pinned.ok) return pinned;
+    writing(() => builds.write("unproven", undefined));
     this.#endTrial();
     this.#deps.log.info("the build is pinned", { build });
     return ok(undefined);
@@ -244,8 +262,10 @@ const pin = (builds: Builds): Result<void, string> =>
     const { running } = builds;
     const before = builds.read("pinned");
     if (before !== running) {
-      if (builds.read("previous") === running) builds.write("previous", undefined);
-      else if (before !== undefined) builds.write("previous", before);
+      const previous = builds.read("previous");
+      const isBetter = previous === undefined || before !== builds.read("unproven");
+      if (previous === running) builds.write("previous", undefined);
+      else if (before !== undefined && isBetter) builds.write("previous", before);
       builds.write("pinned", running);
     }
     if (builds.trialId !== undefined) builds.write("trial", undefined);

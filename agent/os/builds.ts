@@ -3,23 +3,15 @@
 //   /usr/libexec/ironmesh/builds/NAME/meshctl   written by the package's script, owned by root
 //   /usr/libexec/ironmesh/installed             link to the build of the latest package
 //   STATE_DIR/build-pinned, -previous, -trial   links that the agent writes
+//   STATE_DIR/build-unproven                    names the pinned build until it has proved itself
 //
 // Readers use only the last part of a link's target, so the agent's user cannot select a file outside builds/.
 // systemd/packages/launcher.sh starts the pinned build, and systemd/packages/on-host.sh deletes builds without a link.
-import {
-  closeSync,
-  existsSync,
-  fsyncSync,
-  lstatSync,
-  openSync,
-  readlinkSync,
-  renameSync,
-  rmSync,
-  symlinkSync,
-} from "node:fs";
+import { existsSync, lstatSync, readlinkSync, renameSync, rmSync, symlinkSync } from "node:fs";
 import { basename, dirname } from "node:path";
+import { flushDirectory } from "./flush-directory.ts";
 
-export type BuildLink = "pinned" | "previous" | "trial";
+export type BuildLink = "pinned" | "previous" | "trial" | "unproven";
 
 export interface BuildPlaces {
   readonly stateDir: string;
@@ -83,12 +75,7 @@ export class Builds {
       symlinkSync(dirname(this.executableOf(build)), `${path}.new`);
       renameSync(`${path}.new`, path);
     }
-    const directory = openSync(this.#stateDir, "r");
-    try {
-      fsyncSync(directory);
-    } finally {
-      closeSync(directory);
-    }
+    flushDirectory(this.#stateDir);
   }
 
   /** Differs between two trials of one build. Undefined: no trial runs. */

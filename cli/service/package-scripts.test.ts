@@ -50,3 +50,20 @@ test("a package takes over an image that has only the join unit", () => {
 test("an upgrade in place starts the dead-man's switch, which older versions lack", () => {
   expect(runOnHost("renew_agent", {}, true).out).toContain("start ironmesh-undo.path");
 });
+
+test.each([
+  ["2", "1"],
+  ["none", "2"],
+])(
+  "an installation while the agent is down, with build %s unproven, keeps build %s",
+  (unproven, kept) => {
+    const builds = ["1", "2", "3"].map((name) => [
+      `/usr/libexec/ironmesh/builds/${name}/meshctl`,
+      "",
+    ]);
+    const files = { ...Object.fromEntries(builds), "/var/lib/ironmesh/agent/trust.json": "" };
+    const call = `cd "$state/agent"; ln -s 1 build-previous; ln -s 2 build-pinned; ln -s ${unproven} build-unproven
+    build=3; renew_agent; prune_builds; echo $(ls "$libexec/builds") "$(linked_build previous),$(linked_build pinned)"`;
+    expect(runOnHost(call, files, false).out).toBe(`${kept} 3 ${kept},\n`);
+  },
+);

@@ -75,6 +75,11 @@ linked_build() {
 # The next start of the agent runs the installed build, unless upgrades are held.
 unpin() {
   [ ! -e "$hold" ] && [ "$(linked_build pinned)" != "$build" ] || return 0
+  # As in agent/control/build-switch.ts, an unproven build does not replace the previous one.
+  if [ "$(linked_build pinned)" = "$(linked_build unproven)" ] && [ -e "$libexec/builds/$(linked_build previous)/meshctl" ]; then
+    rm -f "$state/agent/build-pinned" || :
+    return 0
+  fi
   mv -fT "$state/agent/build-pinned" "$state/agent/build-previous" 2>/dev/null || :
 }
 

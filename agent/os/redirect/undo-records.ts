@@ -18,6 +18,7 @@ import {
   writeFileSync,
 } from "node:fs";
 import { mapArena } from "../ffi.ts";
+import { flushDirectory } from "../flush-directory.ts";
 import { CLOCK_MONOTONIC, openLibc } from "../libc.ts";
 import type { RedirectInput } from "./input.ts";
 
@@ -223,14 +224,5 @@ function readJson(path: string): unknown {
     return undefined;
   } finally {
     if (fd !== undefined) closeSync(fd);
-  }
-}
-
-function flushDirectory(path: string): void {
-  const fd = openSync(path, "r");
-  try {
-    fsyncSync(fd);
-  } finally {
-    closeSync(fd);
   }
 }
