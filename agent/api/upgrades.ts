@@ -55,6 +55,9 @@ export interface UpgradesRequest {
 export interface UpgradesResponse {
   readonly hosts: readonly HostUpgrade[];
 }
+/** The `error` of a host without a session at the server that was asked. Older servers send the same text. */
+export const NOT_CONNECTED = "not connected to this config server";
+
 /** Has either `report` or `error`. */
 export interface HostUpgrade {
   readonly host: string;

@@ -1,9 +1,16 @@
 // Waves, verdicts and the command's flow. test/vm/canary.test.ts runs the command against real agents.
 import { expect, test } from "bun:test";
-import type { HostUpgrade, TrafficRow, UpgradeOrder } from "../../agent/api/upgrades.ts";
+import {
+  type HostUpgrade,
+  NOT_CONNECTED,
+  type TrafficRow,
+  type UpgradeOrder,
+} from "../../agent/api/upgrades.ts";
 import { meshctl } from "../../test/support/cli-terminal.ts";
 import { type CanaryPlan, runCanary } from "./canary.ts";
+import { severalServers } from "./several-servers.ts";
 import { findRises } from "./verdict.ts";
+import type { CanaryDeps } from "./wave-trial.ts";
 import { planWaves } from "./waves.ts";
 
 test("each build has canaries, busy hosts go first, and no wave has both hosts of a pair", () => {
@@ -63,8 +70,13 @@ test.each<[string, TrafficRow[], TrafficRow[], string | undefined]>([
 
 type Behaviour = "healthy" | "failing" | "idle" | "silent" | "crashing" | "irreversible";
 
-/** Runs the command on hosts a, b and c, whose new build behaves as given. Returns its failure and each host's state. */
-async function upgrade(behaviours: Record<string, Behaviour>, more: Partial<CanaryPlan> = {}) {
+/** Runs the command on hosts a, b and c, whose new build behaves as given. Returns its failure and each host's state.
+ *  `servers`: the ones to ask. Hosts b and c are at server 1. Host a is at server 0, and moves to 1 with its new build. */
+async function upgrade(
+  behaviours: Record<string, Behaviour>,
+  more: Partial<CanaryPlan> = {},
+  servers?: readonly number[],
+) {
   const states: Record<string, "old" | "trial" | "kept"> = { a: "old", b: "old", c: "old" };
   const triedAtMs = new Map<string, number>();
   let nowMs = 0;
@@ -102,6 +114,20 @@ async function upgrade(behaviours: Record<string, Behaviour>, more: Partial<Cana
     ...{ canaries: ["a"], canaryPercent: 10, batchPercent: 25, observeMs: 60_000, callsMin: 100 },
     ...{ increasePercentMax: 1, stopsAfterCanaries: false, isDryRun: false, ...more },
   };
+  const clientOf = (server?: number): CanaryDeps["client"] => {
+    const has = (host: string): boolean =>
+      [undefined, host === "a" && states[host] === "old" ? 0 : 1].includes(server);
+    const ask = (host: string, order: UpgradeOrder = { action: "report" }): HostUpgrade =>
+      has(host) ? obey(host, order) : { host, services: [], error: NOT_CONNECTED };
+    return {
+      upgrades: async () => ({ hosts: ["a", "b", "c"].map((host) => ask(host)) }),
+      orderUpgrades: async ({ orders }) => ({ hosts: orders.map((o) => ask(o.host, o.order)) }),
+      hostTraffic: async ({ hosts, windowSeconds }) => ({
+        windowSeconds,
+        rows: hosts.filter(has).map(rowOf),
+      }),
+    };
+  };
   const failure = await runCanary(plan, {
     terminal: {
       out() {},
@@ -110,11 +136,7 @@ async function upgrade(behaviours: Record<string, Behaviour>, more: Partial<Cana
         nowMs += ms;
       },
     },
-    client: {
-      upgrades: async () => ({ hosts: ["a", "b", "c"].map((h) => obey(h, { action: "report" })) }),
-      orderUpgrades: async ({ orders }) => ({ hosts: orders.map((o) => obey(o.host, o.order)) }),
-      hostTraffic: async ({ hosts, windowSeconds }) => ({ windowSeconds, rows: hosts.map(rowOf) }),
-    },
+    client: servers === undefined ? clientOf() : severalServers(servers.map(clientOf)),
   }).catch((cause: Error & { next: string }) => `${cause.message}\n${cause.next}`);
   return [failure, Object.values(states).join()];
 }
@@ -129,6 +151,14 @@ test.each<[Record<string, Behaviour>, string | undefined, string]>([
   [{ a: "irreversible" }, "a cannot revert: no old build", "trial,old,old"],
 ])("an upgrade with %j", async (behaviours, failure, states) => {
   expect(await upgrade(behaviours)).toEqual([failure && expect.stringContaining(failure), states]);
+});
+
+test("an upgrade reaches and judges the hosts of several servers, also one that changes its server", async () => {
+  expect(await upgrade({}, {}, [0, 1])).toEqual([undefined, "kept,kept,kept"]);
+  const failed = await upgrade({ b: "failing" }, {}, [0, 1]);
+  expect(failed).toEqual([expect.stringContaining("b: inbound calls"), "kept,old,old"]);
+  const twice = await upgrade({}, {}, [0, 1, 1]);
+  expect(twice).toEqual([expect.stringContaining("name each server once"), "old,old,old"]);
 });
 
 test("--dry-run changes nothing, and --only-canaries stops after one wave", async () => {

@@ -1,5 +1,9 @@
 // `meshctl upgrade --canary`: finds the hosts whose package has a build that is not running, and upgrades them wave by wave (record 74).
-import { type HostUpgrade, TRAFFIC_WINDOW_SECONDS_MAX } from "../../agent/api/upgrades.ts";
+import {
+  type HostUpgrade,
+  NOT_CONNECTED,
+  TRAFFIC_WINDOW_SECONDS_MAX,
+} from "../../agent/api/upgrades.ts";
 import { CommandFailure, usage } from "../failure.ts";
 import { clean, shortDuration } from "../output.ts";
 import { type CanaryDeps, type TrialLimits, WaveTrial } from "./wave-trial.ts";
@@ -75,6 +79,8 @@ async function candidatesOf(
   const byObstacle = Map.groupBy(others, ({ error, report }) => error ?? report?.trouble);
   for (const [obstacle, some] of byObstacle)
     if (obstacle !== undefined) terminal.out(`skipped ${namesOf(some)}: ${clean(obstacle)}`);
+  if (byObstacle.has(NOT_CONNECTED))
+    terminal.out("if the mesh has further config servers, name each of them with --also-server");
   const pending = byObstacle.get(undefined) ?? [];
   const { rows } = await client.hostTraffic({
     hosts: pending.map(({ host }) => host),

@@ -3,10 +3,13 @@ import { ADMIN_SOCKET, type AgentStatus } from "../../agent/api/admin.ts";
 import { parseDuration } from "../../agent/api/duration.ts";
 import { AdminClient } from "../admin-client.ts";
 import { type CanaryPlan, runCanary } from "../canary/canary.ts";
+import { severalServers } from "../canary/several-servers.ts";
 import { usage } from "../failure.ts";
+import { ServerClient } from "../server-client.ts";
 import {
   type AddCommand,
   clientOf,
+  contextOf,
   examples,
   type ServerOptions,
   type Surroundings,
@@ -17,6 +20,7 @@ interface UpgradeOptions extends ServerOptions {
   readonly admin?: string;
   readonly rollback?: true;
   readonly canary?: true;
+  readonly alsoServer?: readonly string[];
   readonly hosts?: string;
   readonly percent: string;
   readonly batchPercent: string;
@@ -51,13 +55,24 @@ export const addUpgrade: AddCommand = (program, around) => {
     .option("--observe <duration>", "how long each wave is observed", "2m")
     .option("--max-error-increase <points>", "percentage points that an error rate may rise", "1")
     .option("--min-calls <number>", "calls that the canaries must carry", "100")
+    .option(
+      "--also-server <url>",
+      "a further config server of this mesh; may be repeated",
+      (url: string, before: readonly string[] = []) => [...before, url],
+    )
     .option("--only-canaries", "stop after the first wave")
     .option("--dry-run", "print the waves and change nothing")
     .action((options: UpgradeOptions) => {
       refuseMixed(command, options.canary === true);
       if (options.canary !== true) return upgradeHere(around, options);
       const plan = planOf(options);
-      return runCanary(plan, { terminal: around.terminal, client: clientOf(around, options) });
+      const own = clientOf(around, options);
+      // Servers of one mesh share the CA and the operators' tokens.
+      const others = (options.alsoServer ?? []).map(
+        (server) => new ServerClient({ ...contextOf(around, options), server }),
+      );
+      const client = others.length === 0 ? own : severalServers([own, ...others]);
+      return runCanary(plan, { terminal: around.terminal, client });
     });
   withServer(command);
   examples(

@@ -3,7 +3,7 @@
 import type { EdgeReport } from "../../agent/api/edges.ts";
 import type { RolloutReport } from "../../agent/api/rollout-status.ts";
 import { copyReason, type ResourceDocument } from "../../agent/api/session.ts";
-import type { UpgradeOrder, UpgradeReport } from "../../agent/api/upgrades.ts";
+import { NOT_CONNECTED, type UpgradeOrder, type UpgradeReport } from "../../agent/api/upgrades.ts";
 import { type Budget, Budgets } from "../../agent/base/budgets.ts";
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
@@ -205,7 +205,7 @@ export class Hub {
 
   /** Relays an order. The error says why the agent did not answer, or why it refused. */
   async upgrade(host: string, order: UpgradeOrder): Promise<Result<UpgradeReport, string>> {
-    return this.#sessions.get(host)?.upgrade(order) ?? err("not connected to this config server");
+    return this.#sessions.get(host)?.upgrade(order) ?? err(NOT_CONNECTED);
   }
 
   get connectedHosts(): string[] {

@@ -1,0 +1,84 @@
+// Lets a canary upgrade treat several config servers of one mesh as one. Each server reaches only its own agents, and has only their traffic.
+import {
+  type HostTraffic,
+  type HostUpgrade,
+  NOT_CONNECTED,
+  type UpgradesRequest,
+} from "../../agent/api/upgrades.ts";
+import { CommandFailure, usage } from "../failure.ts";
+import type { CanaryDeps } from "./wave-trial.ts";
+
+type Client = CanaryDeps["client"];
+type Orders = UpgradesRequest["orders"];
+interface Located {
+  readonly answer: HostUpgrade;
+  readonly server: Client;
+}
+
+/** A server that fails makes its hosts silent, and fails every request for traffic. So a wave reverts rather than passes unobserved. */
+export const severalServers = (servers: readonly Client[]): Client => ({
+  async upgrades() {
+    const lists = await Promise.all(servers.map(async (one) => (await one.upgrades()).hosts));
+    refuseAliases(lists.flat());
+    return { hosts: locate(servers, lists).map(({ answer }) => answer) };
+  },
+  orderUpgrades: async ({ orders }) => ({ hosts: await relay(servers, orders) }),
+  hostTraffic: async (request) =>
+    sumOf(await Promise.all(servers.map((one) => one.hostTraffic(request))), request.windowSeconds),
+});
+
+/** The traffic of a server with two URLs would count twice. */
+function refuseAliases(answers: readonly HostUpgrade[]): void {
+  const reports = answers.filter(({ report }) => report !== undefined);
+  for (const [host, { length }] of Map.groupBy(reports, (one) => one.host))
+    if (length > 1) throw usage(`${host} answers at two of the URLs`, "name each server once");
+}
+
+/** Asks where each host is before every order, because an upgraded agent may connect to another server. */
+async function relay(servers: readonly Client[], orders: Orders): Promise<HostUpgrade[]> {
+  const reports: Orders = orders.map(({ host }) => ({ host, order: { action: "report" } }));
+  const located = locate(servers, await Promise.all(servers.map((one) => send(one, reports))));
+  const serverOf = new Map(located.map(({ answer, server }) => [answer.host, server]));
+  const changes = orders.filter(({ order }) => order.action !== "report");
+  const done = await Promise.all(
+    [...Map.groupBy(changes, ({ host }) => serverOf.get(host))].map(([server, some]) =>
+      server === undefined ? [] : send(server, some),
+    ),
+  );
+  const answers = [...located.map(({ answer }) => answer), ...done.flat()];
+  return [...new Map(answers.map((one) => [one.host, one])).values()];
+}
+
+async function send(server: Client, orders: Orders): Promise<readonly HostUpgrade[]> {
+  try {
+    return (await server.orderUpgrades({ orders })).hosts;
+  } catch (cause) {
+    if (!(cause instanceof CommandFailure)) throw cause;
+    return orders.map(({ host }) => ({ host, services: [], error: cause.message }));
+  }
+}
+
+/** Returns the most informative answer about each host. `lists`: the answers of each server, in the order of `servers`. */
+function locate(servers: readonly Client[], lists: readonly (readonly HostUpgrade[])[]): Located[] {
+  const rank = ({ report, error }: HostUpgrade): number =>
+    report !== undefined ? 2 : Number(error !== NOT_CONNECTED);
+  const best = new Map<string, Located>();
+  for (const [i, server] of servers.entries())
+    for (const answer of lists[i] ?? []) {
+      const known = best.get(answer.host);
+      if (known === undefined || rank(answer) > rank(known.answer))
+        best.set(answer.host, { answer, server });
+    }
+  return [...best.values()];
+}
+
+function sumOf(parts: readonly HostTraffic[], windowSeconds: number): HostTraffic {
+  const alike = Map.groupBy(
+    parts.flatMap(({ rows }) => rows),
+    ({ host, reporter, service }) => JSON.stringify([host, reporter, service]),
+  );
+  const rows = [...alike.values()].map((some) =>
+    some.reduce((a, b) => ({ ...a, calls: a.calls + b.calls, errors: a.errors + b.errors })),
+  );
+  return { windowSeconds, rows };
+}
