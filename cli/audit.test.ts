@@ -116,3 +116,28 @@ test("versions without records are no gap, and a line that a crash tore swallows
   const last = readFileSync(file, "utf8").trimEnd().split("\n").at(-1) ?? "";
   expect(JSON.parse(last)).toMatchObject({ what: "between" });
 });
+
+test("churn of hosts evicts no operator's record, and the export reports the lost ones once", async () => {
+  await mesh.registry.close();
+  const [churn, applied] = ["join host web-1 to group web", "apply AuthorizationPolicy shop/x"];
+  await mesh.changeStore(4, (i) => [i % 2 === 0 ? churn : applied]);
+  await mesh.changeStore(1, () => Array.from({ length: 10_000 }, () => "ready"), "host/web-1");
+  await mesh.restart();
+  const resumed = await meshctl(
+    "audit",
+    "export",
+    "--after",
+    readFileSync(`${file}.cursor`, "utf8").trim(),
+  );
+  const lines = resumed.out.split("\n");
+  expect(lines.slice(0, 3).map((line) => JSON.parse(line).what)).toEqual([
+    applied,
+    applied,
+    "ready",
+  ]);
+  expect([resumed.exitCode, resumed.err.match(/versions .*/g)]).toEqual([
+    1,
+    ["versions 163 to 165"],
+  ]);
+  expect((await meshctl("audit", "--match", applied)).out.split(applied)).toHaveLength(3);
+});

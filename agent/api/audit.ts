@@ -43,4 +43,6 @@ export interface AuditPage {
   readonly isLast: boolean;
   /** Versions, both ends included, whose records the store no longer has. */
   readonly missing: readonly (readonly [from: number, to: number])[];
+  /** Gaps before this version come from the store's bounds: it keeps only operators' records there. Absent: unknown, or no such gaps. */
+  readonly wholeFrom?: number | undefined;
 }

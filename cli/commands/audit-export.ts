@@ -29,6 +29,7 @@ interface ExportOptions extends ServerOptions {
   readonly appendTo?: string;
 }
 type Exported = AuditPage["records"][number];
+type Gap = AuditPage["missing"][number];
 
 const CSV_HEAD = "id,time,version,who,what,changes";
 
@@ -67,16 +68,18 @@ async function exportAudit(around: Surroundings, options: ExportOptions): Promis
   const client = clientOf(around, options);
   let head = format === "csv" && (file === undefined || !existsSync(file)) ? [CSV_HEAD] : [];
   let [cursor, count] = [first, 0];
+  const gaps = new Gaps(around, first !== undefined);
   for (let isLast = false; !isLast; ) {
     const page = await client.auditPage(cursor);
     const lines = [...head, ...page.records.map(format === "csv" ? csvLine : jsonLine)];
     if (file !== undefined) append(file, lines, page.cursor);
     else if (lines.length > 0) terminal.out(lines.join("\n"));
-    reportGaps(around, page, first !== undefined);
+    gaps.note(page);
     ({ cursor, isLast } = page);
     count += page.records.length;
     head = [];
   }
+  gaps.end();
   terminal.err(`exported ${count} records; cursor ${cursor}`);
 }
 
@@ -88,13 +91,32 @@ function firstCursor({ after, appendTo }: ExportOptions): string | undefined {
   throw usage(`${isSaved ? file : "--after"} holds no cursor (EPOCH.VERSION)`);
 }
 
-/** A first export begins where the server's records begin, so that gap is no failure. */
-function reportGaps(around: Surroundings, { missing }: AuditPage, isResumed: boolean): void {
-  for (const [from, to] of missing) {
-    around.terminal.err(
-      `warning: the server no longer has the records of versions ${from} to ${to}`,
-    );
-    if (isResumed || from > 1) around.setExitCode(EXIT_FAILED);
+/** Reports lost records. Gaps that come from the store's bounds share one warning, because there may be thousands. */
+class Gaps {
+  readonly #around: Surroundings;
+  readonly #isResumed: boolean;
+  #dropped: Gap | undefined;
+
+  constructor(around: Surroundings, isResumed: boolean) {
+    this.#around = around;
+    this.#isResumed = isResumed;
+  }
+
+  note({ missing, wholeFrom = 0 }: AuditPage): void {
+    for (const [from, to] of missing)
+      if (to < wholeFrom) this.#dropped = [this.#dropped?.[0] ?? from, to];
+      else this.#report([from, to], "the records", this.#isResumed || from > 1);
+  }
+
+  /** A first export begins where the server's records begin, so that gap is no failure. */
+  end(): void {
+    if (this.#dropped !== undefined) this.#report(this.#dropped, "all records", this.#isResumed);
+  }
+
+  #report([from, to]: Gap, lost: string, isFailure: boolean): void {
+    const { terminal, setExitCode } = this.#around;
+    terminal.err(`warning: the server no longer has ${lost} of versions ${from} to ${to}`);
+    if (isFailure) setExitCode(EXIT_FAILED);
   }
 }
 

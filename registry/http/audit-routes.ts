@@ -44,7 +44,7 @@ export function auditRoutes({ store }: { readonly store: Store }) {
 
 /** A version that the store has not kept was dropped, or damaged there. */
 function pageOf(
-  { records: found, kept, isLast }: AuditSpan,
+  { records: found, kept, isLast, wholeFrom }: AuditSpan,
   after: number,
   now: Position,
 ): AuditPage {
@@ -63,5 +63,5 @@ function pageOf(
   const records = [...versions.values()].flatMap((some) =>
     some.map((one, i) => ({ id: `${one.version}-${i}-${one.atMs}`, ...one })),
   );
-  return { records, cursor: `${now.epoch}.${last}`, isLast, missing };
+  return { records, cursor: `${now.epoch}.${last}`, isLast, missing, wholeFrom };
 }

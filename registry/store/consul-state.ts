@@ -115,7 +115,8 @@ export class ConsulState {
   }
 
   auditAfter(version: number, versionsMax: number): Promise<AuditSpan> {
-    return named(this.#audit.readAfter(version, versionsMax), "the audit cannot be read");
+    const read = this.#audit.readAfter(version, versionsMax, this.#loaded.head.version);
+    return named(read, "the audit cannot be read");
   }
 
   onForeignWrite(listener: () => void): () => void {

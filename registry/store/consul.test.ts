@@ -7,6 +7,8 @@ import { storeContract } from "../../test/contract/store.contract.ts";
 import { TestConsul } from "../../test/support/consul.ts";
 import { ConsulClient } from "../consul/client.ts";
 import { ConsulStore } from "./consul.ts";
+import { AUDIT_VERSIONS_MAX } from "./consul-audit.ts";
+import { padded } from "./consul-pages.ts";
 import type { ConsulStoreConfig } from "./consul-state.ts";
 import { type Commit, StoreUnavailable } from "./store.ts";
 
@@ -244,3 +246,41 @@ test("a Consul that forgot everything while we ran is not believed", async () =>
   await store.close();
   await own.stop();
 }, 60_000);
+
+test("churn of hosts and tasks evicts no operator's record, also a long one after a restart", async () => {
+  const prefix = newPrefix();
+  const long = `apply ${"x".repeat(40_000)}`;
+  const audit = [
+    { version: 1, who: "ann", what: [long], atMs: 1 },
+    { version: 2, who: "host/vm", what: ["host vm is at 10.0.0.1"], atMs: 1 },
+  ];
+  const position = { epoch: 7, version: AUDIT_VERSIONS_MAX };
+  const store = await open(prefix, { first: () => ({ position, rows: [], audit }) });
+  for (const i of [0, 1]) await store.commit(put(AUDIT_VERSIONS_MAX + i));
+  await store.close();
+  const again = await open(prefix);
+  expect(await again.auditAfter(0, 9)).toMatchObject({ records: [{ what: long }], wholeFrom: 3 });
+  expect(await again.audit(9)).toMatchObject([{ who: "ann" }]);
+  await again.close();
+});
+
+if (process.env["IRONMESH_TIER"] === "full")
+  test("the copies of operators' records are bounded", async () => {
+    const [prefix, { consul }] = [newPrefix(), deps()];
+    const place = `${prefix}/operators-audit/`;
+    for (let from = 0; from < AUDIT_VERSIONS_MAX + 40; from += 40)
+      await consul.transact(
+        Array.from({ length: 40 }, (_, i) => ({
+          verb: "set",
+          key: place + padded(from + i),
+          value: "old",
+        })),
+      );
+    const position = { epoch: 7, version: 2 * AUDIT_VERSIONS_MAX };
+    const store = await open(prefix, { first: () => ({ position, rows: [], audit: [] }) });
+    await store.commit(put(position.version, "a"));
+    const keys = [...(await consul.keysBelow(place))].sort();
+    expect([keys.length, keys[0]]).toEqual([AUDIT_VERSIONS_MAX + 1, place + padded(40)]);
+    await store.close();
+    consul.close();
+  });

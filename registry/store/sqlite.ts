@@ -12,6 +12,7 @@ import type { ResourceDocument } from "../../agent/api/session.ts";
 import { assert } from "../../agent/base/assert.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { readAuditLine } from "./audit-line.ts";
+import { isRoutine } from "./routine-records.ts";
 import type {
   Access,
   AccessChange,
@@ -38,7 +39,7 @@ import {
   tableOfService,
 } from "./store.ts";
 
-/** Versions before the one that has the oldest of these audit lines are dropped, so that the file stays bounded. */
+/** The store keeps this many audit lines, rounded up to whole versions, and as many lines of operators beside them. */
 export const AUDIT_RECORDS_MAX = 10_000;
 const SCHEMA_VERSION = 2;
 
@@ -64,6 +65,11 @@ const SOURCES = `
 create table if not exists source_service (name text primary key, record text not null) strict, without rowid;
 create table if not exists task (name text primary key, record text not null) strict, without rowid;
 `;
+/** A copy of the operators' lines, which churn of hosts cannot evict. Older servers ignore it. */
+const OPERATORS_AUDIT = `create table if not exists operators_audit (id integer primary key autoincrement, version integer not null,
+  at_ms integer not null, who text not null, what text not null) strict;`;
+const WHOLE_AUDIT = `(select * from operators_audit where version < (select version from audit order by id limit 1)
+  union all select * from audit)`;
 const ALL_DISCOVERED =
   "select name, record from discovered union all select name, record from source_service order by name";
 
@@ -125,6 +131,7 @@ export class SqliteStore implements Store {
       if (found < 2) this.#db.exec(SCHEMA_SINCE_2);
       this.#db.exec(SECRETS);
       this.#db.exec(SOURCES);
+      this.#db.exec(OPERATORS_AUDIT);
       this.#db.exec(`pragma user_version = ${SCHEMA_VERSION}`);
     });
   }
@@ -210,20 +217,17 @@ export class SqliteStore implements Store {
   }
 
   #record(change: Pick<Commit, "who" | "what" | "atMs">, version: number): void {
-    for (const what of change.what) {
-      this.#run("insert into audit (version, at_ms, who, what) values (?, ?, ?, ?)", [
-        version,
-        change.atMs,
-        change.who,
-        what,
+    const { who, atMs } = change;
+    for (const table of isRoutine(change) ? ["audit"] : ["audit", "operators_audit"]) {
+      const insert = `insert into ${table} (version, at_ms, who, what) values (?, ?, ?, ?)`;
+      for (const what of change.what) this.#run(insert, [version, atMs, who, what]);
+      // Whole versions only: an export numbers the records within each version.
+      const lastDropped = `(select max(id) from ${table}) - ?1`;
+      const oldest = `select version from ${table} where id = ${lastDropped} + 1`;
+      this.#run(`delete from ${table} where id <= ${lastDropped} and version < (${oldest})`, [
+        AUDIT_RECORDS_MAX,
       ]);
     }
-    // Whole versions only: an export numbers the records within each version.
-    const oldest = "select version from audit where id = (select max(id) from audit) - ?1 + 1";
-    this.#run(
-      `delete from audit where id <= (select max(id) from audit) - ?1 and version < (${oldest})`,
-      [AUDIT_RECORDS_MAX],
-    );
   }
 
   addToken(token: TokenRecord, what?: string): Promise<void> {
@@ -324,23 +328,26 @@ export class SqliteStore implements Store {
   }
 
   audit(countMax: number): Promise<readonly AuditRecord[]> {
-    const rows = this.#all<AuditRow>("select * from audit order by id desc limit ?", countMax);
-    return Promise.resolve(rows.map(auditRecordOf));
+    const sql = `select * from ${WHOLE_AUDIT} order by version desc, id desc limit ?`;
+    return Promise.resolve(this.#all<AuditRow>(sql, countMax).map(auditRecordOf));
   }
 
   auditAfter(version: number, versionsMax: number): Promise<AuditSpan> {
-    const versions =
-      "select distinct version from audit where version > ? order by version limit ?";
-    const sql = `select * from audit where version in (${versions}) order by id`;
+    const versions = `select distinct version from ${WHOLE_AUDIT} where version > ? order by version limit ?`;
+    const sql = `select * from ${WHOLE_AUDIT} where version in (${versions}) order by version, id`;
     const records = this.#all<AuditRow>(sql, version, versionsMax).map(auditRecordOf);
-    const isLast = new Set(records.map((one) => one.version)).size < versionsMax;
-    // This store drops only its oldest rows, and numbers rows from 1.
+    const found = [...new Set(records.map((one) => one.version))];
+    const isLast = found.length < versionsMax;
+    // The table `audit` drops only its oldest rows, and numbers rows from 1.
     const [oldest] = this.#all<{ readonly id: number; readonly version: number }>(
       "select id, version from audit order by id limit 1",
     );
-    const from = Math.max(version + 1, oldest !== undefined && oldest.id > 1 ? oldest.version : 0);
-    const to = isLast ? this.#position().version : (records.at(-1)?.version ?? version);
-    return Promise.resolve({ records, kept: from <= to ? [[from, to]] : [], isLast });
+    const wholeFrom = oldest !== undefined && oldest.id > 1 ? oldest.version : undefined;
+    const from = Math.max(version + 1, wholeFrom ?? 0);
+    const to = isLast ? this.#position().version : (found.at(-1) ?? version);
+    const kept = found.filter((one) => one < from).map((one) => [one, one] as const);
+    if (from <= to) kept.push([from, to]);
+    return Promise.resolve({ records, kept, isLast, wholeFrom });
   }
 
   /** One process has the file, so there is no other writer. */

@@ -164,6 +164,8 @@ export interface AuditSpan {
   readonly records: readonly AuditRecord[];
   /** Ranges of versions of which no record is lost, oldest first. */
   readonly kept: readonly (readonly [from: number, to: number])[];
+  /** Before this version the store keeps only operators' records. Absent: it has dropped none. */
+  readonly wholeFrom?: number | undefined;
   /** The store has no later records. */
   readonly isLast: boolean;
 }

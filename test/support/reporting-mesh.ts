@@ -51,7 +51,11 @@ export class ReportingMesh {
   }
 
   /** After `registry.close()`: writes versions with these lines of the audit straight into the store. */
-  async changeStore(versions: number, linesOf: (i: number) => readonly string[]): Promise<void> {
+  async changeStore(
+    versions: number,
+    linesOf: (i: number) => readonly string[],
+    who = "test",
+  ): Promise<void> {
     const store = new SqliteStore({
       path: embeddedFile(join(this.#directory, "server")),
       epoch: 0,
@@ -61,7 +65,7 @@ export class ReportingMesh {
       await store.commit({
         ...{ put: [], remove: [], putHosts: [], removeHosts: [], putAllocations: [] },
         ...{ putDiscovered: [], removeDiscovered: [], expectVersion: version + i },
-        ...{ who: "test", what: linesOf(i), atMs: Date.now() },
+        ...{ who, what: linesOf(i), atMs: Date.now() },
       });
     await store.close();
   }
