@@ -158,6 +158,31 @@ test("a writer steers Rollouts of the namespace only", async () => {
   expect((await as(writer, "POST", "/v1/rollouts/shop/next", abort)).status).toBe(200);
 });
 
+test("an admin takes a gateway's host from a writer's route only by force", async () => {
+  const made = (kind: string, namespace: string, spec: object) => ({
+    documents: [
+      { apiVersion: "networking.istio.io/v1", kind, metadata: { name: "door", namespace }, spec },
+    ],
+  });
+  const port = { number: 80, name: "http", protocol: "HTTP" };
+  const gateway = (host: string) => made("Gateway", "edge", { servers: [{ port, hosts: [host] }] });
+  const route = made("VirtualService", "shop", {
+    ...{ hosts: ["a.example.com"], gateways: ["edge/door"] },
+    http: [{ route: [{ destination: { host: "web.shop.mesh" } }] }],
+  });
+  await mesh.ask("POST", "/v1/apply", gateway("shop/a.example.com"));
+  expect((await as(writer, "POST", "/v1/apply", route)).status).toBe(200);
+  const opened = gateway("a.example.com");
+  const refusal = {
+    status: 409,
+    body: { error: { problems: [{ document: "VirtualService shop/door" }] } },
+  };
+  expect(await mesh.ask("POST", "/v1/apply", opened)).toMatchObject(refusal);
+  const path = "/v1/resources/networking.istio.io%2Fv1/Gateway/edge/door";
+  expect(await mesh.ask("DELETE", path)).toMatchObject(refusal);
+  expect((await mesh.ask("POST", "/v1/apply?force=1", opened)).status).toBe(200);
+});
+
 test("changed roles hold at once, and a replaced token keeps its roles", async () => {
   const rolesOf = async (token: string) =>
     (await as<LoginResponse>(token, "POST", "/v1/login", {})).body.roles;

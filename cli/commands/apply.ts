@@ -40,7 +40,7 @@ export const addApply: AddCommand = (program, around) => {
     )
     .option(
       "--force",
-      "store it although connected agents cannot enforce all of it; those refuse more than it says",
+      "store it although a writer's resource would exceed its role, or connected agents cannot enforce all of it and will refuse more",
     )
     .option(
       "--wait [duration]",

@@ -1,5 +1,5 @@
 // What operators ask: every route here needs an operator's token.
-import { Hono } from "hono";
+import { type Context, Hono } from "hono";
 import * as z from "zod";
 import {
   type MemberReport,
@@ -20,8 +20,10 @@ import {
   type SourceStatus,
   type ValidateResponse,
 } from "../../agent/api/operator-api.ts";
-import { writtenBy } from "../../agent/api/roles.ts";
+import { isAdmin, type Role, writtenBy } from "../../agent/api/roles.ts";
+import { laterCheck } from "../people/later-changes.ts";
 import { writerCheck } from "../people/writer-rules.ts";
+import type { EditCheck } from "../push/edits.ts";
 import type { Hub } from "../push/hub.ts";
 import type { Refusal } from "../push/mesh.ts";
 import type { MeshState } from "../store/store.ts";
@@ -43,6 +45,7 @@ import {
   readOperatorsBody,
 } from "./only-operators.ts";
 import { isUsable } from "./operator-access.ts";
+import { rolesOf } from "./operator-token.ts";
 import { type RolloutRoutesDeps, rolloutRoutes } from "./rollouts.ts";
 import { tokenRoutes } from "./tokens.ts";
 import { upgradeRoutes } from "./upgrades.ts";
@@ -83,7 +86,28 @@ export function operatorRoutes(deps: OperatorRoutesDeps) {
     .route("/", rolloutRoutes(deps));
 }
 
-function resourceRoutes({ store, mesh, limits }: OperatorRoutesDeps) {
+/** A writer's change must stay within the role. An admin's change must leave the writers' resources within theirs. */
+async function checkFor(
+  roles: readonly Role[],
+  { store, people }: OperatorRoutesDeps,
+): Promise<EditCheck | undefined> {
+  if (!isAdmin(roles)) return writerCheck(roles);
+  const bindings = (await people.provider())?.bindings ?? [];
+  const all = [...(await store.operators()).map(rolesOf), ...bindings.map((one) => one.roles)];
+  const written = new Set(all.flatMap(writtenBy));
+  return written.size === 0 ? undefined : laterCheck(written);
+}
+
+function refuseChange(c: Context<OperatorEnv>, refusal: Refusal): Response {
+  const { code, problems } = refusal;
+  if (code === "forbidden" && isAdmin(c.get("roles")))
+    return refuse(c, 409, "exceeds_writers_role", EXCEEDS, { problems, next: EDIT_OR_FORCE });
+  const next = code === "agents_cannot_run" ? { next: UPGRADE_OR_FORCE } : {};
+  return refuse(c, ...wordsOf(refusal), { problems, ...next });
+}
+
+function resourceRoutes(deps: OperatorRoutesDeps) {
+  const { store, mesh, limits } = deps;
   return new Hono<OperatorEnv>()
     .post("/v1/apply", bounded(OPERATOR_BODY_BYTES_MAX), async (c) => {
       const body = await readOperatorsBody(c, applyBody);
@@ -93,14 +117,12 @@ function resourceRoutes({ store, mesh, limits }: OperatorRoutesDeps) {
       const isForced = c.req.query("force") === "1";
       const [who, roles] = [c.get("operator"), c.get("roles")];
       // A reader's dry run is a diff: a warning about each resource would only be noise.
-      const check = isDryRun && writtenBy(roles).length === 0 ? undefined : writerCheck(roles);
-      const applied = await mesh.apply({ documents, who, isDryRun, isForced, check });
-      if (!applied.ok)
-        return refuse(c, ...wordsOf(applied.error), {
-          problems: applied.error.problems,
-          ...(applied.error.code === "agents_cannot_run" ? { next: UPGRADE_OR_FORCE } : {}),
-        });
-      if (check !== undefined && !isDryRun)
+      const isUnchecked = isAdmin(roles) ? isForced : isDryRun && writtenBy(roles).length === 0;
+      const check = isUnchecked ? undefined : await checkFor(roles, deps);
+      const isByWriter = check !== undefined && !isAdmin(roles);
+      const applied = await mesh.apply({ documents, who, isDryRun, isForced, check, isByWriter });
+      if (!applied.ok) return refuseChange(c, applied.error);
+      if (isByWriter && !isDryRun)
         limits.wrote(who, applied.value.results.filter((one) => one.change !== "unchanged").length);
       return c.json(applied.value satisfies ApplyResponse);
     })
@@ -127,10 +149,9 @@ function resourceRoutes({ store, mesh, limits }: OperatorRoutesDeps) {
       const removed = await mesh.remove(
         c.req.param(),
         c.get("operator"),
-        writerCheck(c.get("roles")),
+        await checkFor(c.get("roles"), deps),
       );
-      if (!removed.ok)
-        return refuse(c, ...wordsOf(removed.error), { problems: removed.error.problems });
+      if (!removed.ok) return refuseChange(c, removed.error);
       const { epoch, version } = removed.value;
       return c.json({ epoch, version } satisfies DeleteResponse);
     });
@@ -212,6 +233,9 @@ function closedAt({ latest }: Hub, host: string): Pick<HostStatus, "closed"> {
   return closed.length === 0 ? {} : { closed };
 }
 
+const EXCEEDS = "nothing was changed: resources that writers control depend on it";
+const EDIT_OR_FORCE =
+  "change or delete those resources first; `meshctl apply --force` skips this check";
 const UPGRADE_OR_FORCE =
   "upgrade those agents, or store it with `meshctl apply --force`: what they cannot enforce they then refuse";
 

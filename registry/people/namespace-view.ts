@@ -27,29 +27,42 @@ export interface ServerHost {
   readonly namespace: string | undefined;
 }
 
+/** The kinds by which admins give services and hosts to a namespace. */
+export const SHARING_KINDS = [
+  "Workload",
+  "TaskWorkload",
+  "ServiceEntry",
+  "Gateway",
+  "KubernetesGateway",
+];
+
+interface MeshIndex {
+  readonly byKind: ReadonlyMap<string, readonly ResourceDocument[]>;
+  readonly hosts: HostBook;
+}
+
 export class NamespaceView {
   readonly name: string;
-  readonly #byKind: ReadonlyMap<string, readonly ResourceDocument[]>;
+  readonly #byKind: MeshIndex["byKind"];
   readonly #hosts: HostBook;
+  readonly #allowsDangling: boolean;
 
-  /** `documents`: all resources of the mesh, before the change. */
-  constructor(name: string, documents: readonly ResourceDocument[]) {
+  private constructor(name: string, { byKind, hosts }: MeshIndex, allowsDangling: boolean) {
     this.name = name;
-    this.#byKind = Map.groupBy(documents, kindOf);
-    const declared = [...this.#all("Workload"), ...this.#all("TaskWorkload")].flatMap(
-      (document) => {
-        const { namespace } = document.metadata;
-        const read = document.kind === "Workload" ? readWorkload : readTaskWorkload;
-        return (read(document).services ?? []).map((service) => ({
-          ...{ name: service.name, namespace },
-          host: meshHost(service.name, namespace),
-        }));
-      },
-    );
-    const entries = this.#all("ServiceEntry").flatMap((document) =>
-      hostsOf(document).map((host) => ({ host, name: host, namespace: "" })),
-    );
-    this.#hosts = new HostBook([...declared, ...entries]);
+    this.#byKind = byKind;
+    this.#hosts = hosts;
+    this.#allowsDangling = allowsDangling;
+  }
+
+  /** For a writer's change. `documents`: all resources of the mesh, before the change. */
+  static forWriting(name: string, documents: readonly ResourceDocument[]): NamespaceView {
+    return new NamespaceView(name, indexOf(documents), false);
+  }
+
+  /** For stored resources. The short name of a deleted service stays the namespace's own until a ServiceEntry takes it. */
+  static forStored(documents: readonly ResourceDocument[]): (name: string) => NamespaceView {
+    const index = indexOf(documents);
+    return (name) => new NamespaceView(name, index, true);
   }
 
   /** True for a service of this namespace, and for `*.NAMESPACE.mesh`. */
@@ -60,7 +73,8 @@ export class NamespaceView {
   /** The namespace of the mesh service that a rule in `within` means by `host`. Undefined: the host is no such service, or a later
    *  ServiceEntry could change its meaning. */
   namespaceOf(host: string, within = this.name): string | undefined {
-    if (!FULL_NAME.test(host) && this.#hosts.find(host, within) === undefined) return undefined;
+    const isStable = FULL_NAME.test(host) || this.#hosts.find(host, within) !== undefined;
+    if (!isStable && !this.#allowsDangling) return undefined;
     return /^[^.]+\.([^.]+)\.mesh$/.exec(this.#hosts.resolve(host, within))?.[1];
   }
 
@@ -124,6 +138,23 @@ export class NamespaceView {
       ({ metadata }) => `${metadata.namespace}/${metadata.name}` === place,
     );
   }
+}
+
+function indexOf(documents: readonly ResourceDocument[]): MeshIndex {
+  const byKind = Map.groupBy<string, ResourceDocument>(documents, kindOf);
+  const all = (kind: string) => byKind.get(kind) ?? [];
+  const declared = [...all("Workload"), ...all("TaskWorkload")].flatMap((document) => {
+    const { namespace } = document.metadata;
+    const read = document.kind === "Workload" ? readWorkload : readTaskWorkload;
+    return (read(document).services ?? []).map(({ name }) => ({
+      ...{ name, namespace },
+      host: meshHost(name, namespace),
+    }));
+  });
+  const entries = all("ServiceEntry").flatMap((document) =>
+    hostsOf(document).map((host) => ({ host, name: host, namespace: "" })),
+  );
+  return { byKind, hosts: new HostBook([...declared, ...entries]) };
 }
 
 const hostsOf = (entry: ResourceDocument): string[] =>

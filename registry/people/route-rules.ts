@@ -197,22 +197,28 @@ function* mirrorsOf(
       yield [`${path}.filters[${i}].requestMirror.backendRef`, requestMirror.backendRef];
 }
 
-/** How many routes agents compile from a resource for one port: each match has its own copy of the destinations. Each host counts as one too. */
+/** Agents compile a wildcard's routes for every service that it matches, and the mesh grows after the write. */
+export const WILDCARD_HOSTS = 100;
+
+/** How many routes agents compile from a resource for one port. Each match has its own copy of the destinations, and each service of all routes. */
 export function routeCountOf({ kind, spec }: ResourceDocument): number {
-  const product = (matches = 0, destinations = 0): number =>
-    Math.max(1, matches) * Math.max(1, destinations);
+  const product = (...factors: readonly (number | undefined)[]): number =>
+    factors.reduce<number>((all, one = 1) => all * Math.max(1, one), 1);
   const sum = (counts: readonly number[]): number => counts.reduce((a, b) => a + b, 0);
   if (kind === "VirtualService") {
-    const { hosts = [], http = [], tcp = [], tls = [] } = spec as VirtualService;
-    return sum([
-      hosts.length,
+    const { hosts = [], gateways = [], http = [], tcp = [], tls = [] } = spec as VirtualService;
+    const isInMesh = gateways.length === 0 || gateways.includes(MESH);
+    const weights = hosts.map((host) => (isInMesh && host.startsWith("*") ? WILDCARD_HOSTS : 1));
+    const routes = sum([
       ...[...http, ...tcp, ...tls].map((one) => product(one.match?.length, one.route?.length)),
       ...http.map(({ match, mirrors = [] }) => product(match?.length) * mirrors.length),
     ]);
+    return product(sum(weights), routes);
   }
   if (!kind.endsWith("Route")) return 0;
-  const { rules = [] } = spec as AttachedRoute;
-  return sum(
-    rules.map((rule) => product(rule.matches?.length, [...backendsOf({ rules: [rule] })].length)),
+  const { parentRefs, rules = [] } = spec as AttachedRoute;
+  const routes = rules.map((rule) =>
+    product(rule.matches?.length, [...backendsOf({ rules: [rule] })].length),
   );
+  return product(parentRefs?.length, sum(routes));
 }

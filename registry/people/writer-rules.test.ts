@@ -1,11 +1,12 @@
 // A writer of the namespace `shop` tries every kind, and the ways in which a resource could reach hosts or other namespaces.
 import { expect, test } from "bun:test";
 import { readResources } from "../../agent/api/read-yaml.ts";
-import { KIND_NAMES, type Kind, refOf, typeOf } from "../../agent/api/resource.ts";
+import { KIND_NAMES, type Kind, refOf, titleOf, typeOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/session.ts";
 import { PortBook, SlotBook } from "../../agent/policy/compile/books.ts";
 import { compile } from "../../agent/policy/compile/compile.ts";
 import { EmbeddedCatalog } from "../catalog/embedded.ts";
+import { laterCheck } from "./later-changes.ts";
 import { NAMESPACE_RESOURCES_MAX, writerCheck } from "./writer-rules.ts";
 
 /** Throws unless the server would accept the document from an admin. */
@@ -311,6 +312,49 @@ test("a writer cannot multiply what every agent compiles: routes, ports and labe
   expect(refusedPaths(resource("Workload", `{${WEB}, ${SERVICES}}`, "shop/web", labels))).toEqual([
     "metadata.labels",
   ]);
+});
+
+test("a wildcard or many hosts do not multiply a writer's routes past the quota", () => {
+  const matches = (count: number): string =>
+    Array.from({ length: count }, (_, i) => `{uri: {exact: /${i}}}`).join();
+  const refused = (hosts: string, count: number, more = PRIVATE): string[] => {
+    const spec = `{hosts: [${hosts}], http: [{match: [${matches(count)}], ${to("web")}}] ${more}}`;
+    return refusedPaths(resource("VirtualService", spec));
+  };
+  expect([refused('"*.mesh"', 20), refused('"*.mesh"', 21)]).toEqual([[], [""]]);
+  const hosts = Array.from({ length: 50 }, (_, i) => `s${i}.shop.mesh`).join();
+  expect([refused(hosts, 40), refused(hosts, 41)]).toEqual([[], [""]]);
+  expect(refused('"*.a.example.com"', 41, AT_WIDE)).toEqual([]);
+});
+
+test("an admin's change cannot give a writer's stored route another namespace's traffic", () => {
+  const named = (title: string) => MESH.find((one) => titleOf(one) === title) as ResourceDocument;
+  const stored = [
+    resource("VirtualService", vs("web", "web"), "shop/short"),
+    resource("VirtualService", vs("a.example.com", "web.shop.mesh", AT_WIDE), "shop/outside"),
+  ];
+  const affected = (
+    subject: ResourceDocument,
+    isDeleted = false,
+    mesh = MESH,
+    written = "shop",
+  ) => {
+    const before = mesh.find((one) => refOf(one) === refOf(subject));
+    const edit = { before, after: isDeleted ? undefined : subject, subject };
+    const problems = laterCheck(new Set([written]))([edit], [...mesh, ...stored]);
+    return problems.map(({ document }) => document);
+  };
+  const server = `{port: {number: 81, name: http, protocol: HTTP}, hosts: ["shop/*.example.com", a.example.com]}`;
+  const narrowed = resource("Gateway", `{servers: [${server}]}`, "edge/wide");
+  expect(affected(narrowed)).toEqual(["VirtualService shop/outside"]);
+  expect(affected(narrowed, false, MESH, "bank")).toEqual([]);
+  // A deleted service does no harm until something else takes its name.
+  const web = named("Workload shop/web");
+  expect(affected(web, true)).toEqual([]);
+  const taken = resource("ServiceEntry", entry("web"), "bank/web");
+  expect(affected(taken)).toEqual([]);
+  const without = MESH.filter((one) => one !== web);
+  expect(affected(taken, false, without)).toEqual(["VirtualService shop/short"]);
 });
 
 /** What the agents' own compiler makes of the mesh for the bank's host, without the routes of the shop's services. */

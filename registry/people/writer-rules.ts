@@ -15,6 +15,7 @@ import {
   notOwn,
   routeCountOf,
   virtualServiceExcesses,
+  WILDCARD_HOSTS,
 } from "./route-rules.ts";
 import { workloadExcesses } from "./workload-rules.ts";
 
@@ -22,7 +23,7 @@ import { workloadExcesses } from "./workload-rules.ts";
 export const NAMESPACE_RESOURCES_MAX = 500;
 export const NAMESPACE_CHARS_MAX = 1_048_576;
 const NAMESPACE_ROUTES_MAX = 2_000;
-const PROBLEMS_MAX = 100;
+export const PROBLEMS_MAX = 100;
 
 type Rule<K extends Kind> = (spec: SpecOfKind[K], own: NamespaceView) => Iterable<Excess>;
 /** Agents apply these kinds to workloads and services of the resource's namespace only. */
@@ -72,7 +73,7 @@ export function writerCheck(roles: readonly Role[]): EditCheck | undefined {
         if (!written.includes(namespace)) return some.map(outside);
         const full = quotaProblems(namespace, some, documents);
         if (full.length > 0) return full;
-        const own = new NamespaceView(namespace, documents);
+        const own = NamespaceView.forWriting(namespace, documents);
         return some.flatMap((edit) =>
           [...excessesOf(edit, own)].map(([path, reason]) =>
             problem(edit, path, `${reason}; only an admin may write this`),
@@ -100,16 +101,21 @@ const problem = ({ subject }: Edit, path: string, reason: string): Problem => ({
 function* excessesOf({ before, after, subject }: Edit, own: NamespaceView): Iterable<Excess> {
   const kind = kindOf(subject);
   if (kind === "Workload") return yield* workloadExcesses(before, after);
+  if (!isKind(kind) || RULES[kind] === undefined)
+    return yield ["kind", `is ${subject.kind}, which affects hosts or other namespaces`];
+  const fresh = after === undefined ? [] : specExcesses(after, own);
+  yield* fresh;
+  if (fresh.length === 0 && before !== undefined)
+    for (const [path, reason] of specExcesses(before, own))
+      yield [path, `of the stored resource ${reason}`];
+}
+
+/** The fields of a resource that need an admin. Empty for a kind that writers cannot create. */
+export function specExcesses(document: ResourceDocument, own: NamespaceView): Excess[] {
+  const kind = kindOf(document);
   // checkResource() has held each spec to the schema of its kind.
   const rule = (isKind(kind) ? RULES[kind] : undefined) as Rule<Kind> | undefined;
-  if (rule === undefined)
-    return yield ["kind", `is ${subject.kind}, which affects hosts or other namespaces`];
-  const of = (document: ResourceDocument | undefined): Excess[] =>
-    document === undefined ? [] : [...rule(document.spec as SpecOfKind[Kind], own)];
-  const fresh = of(after);
-  yield* fresh;
-  if (fresh.length === 0)
-    for (const [path, reason] of of(before)) yield [path, `of the stored resource ${reason}`];
+  return [...(rule?.(document.spec as SpecOfKind[Kind], own) ?? [])];
 }
 
 /** A namespace over its quota may still shrink. */
@@ -121,7 +127,11 @@ function quotaProblems(
   const stored = documents.filter(({ metadata }) => metadata.namespace === namespace);
   const quotas: readonly (readonly [number, string, (one: ResourceDocument) => number])[] = [
     [NAMESPACE_RESOURCES_MAX, "resources", ({ kind }) => (kind === "Workload" ? 0 : 1)],
-    [NAMESPACE_ROUTES_MAX, "routes (matches times destinations)", routeCountOf],
+    [
+      NAMESPACE_ROUTES_MAX,
+      `routes (matches times destinations times hosts; a wildcard host counts as ${WILDCARD_HOSTS})`,
+      routeCountOf,
+    ],
     [NAMESPACE_CHARS_MAX, "characters of JSON", (one) => JSON.stringify(one).length],
   ];
   return quotas.flatMap(([max, unit, sizeOf]) => {

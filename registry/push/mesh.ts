@@ -57,6 +57,7 @@ export interface ApplyRequest {
   readonly isForced?: boolean;
   /** Absent: the operator may change everything. A dry run reports the check's problems as warnings. */
   readonly check?: EditCheck | undefined;
+  readonly isByWriter?: boolean;
 }
 
 interface Change extends Partial<DiscoveredChange> {
@@ -137,7 +138,7 @@ export class Mesh {
           results,
           titles,
           problems: all,
-          isByWriter: request.check !== undefined,
+          isByWriter: request.isByWriter === true,
         });
       }),
     );
