@@ -8,27 +8,12 @@ import { run, runOrThrow } from "../../cli/demo/shell.ts";
 import { ADDRESS, eventually, Hosts } from "../support/hosts.ts";
 import { callsOf } from "./calls.ts";
 import { canBoot, Machine } from "./machine.ts";
-import { joinToken, RUNTIME, shareRuntime } from "./mesh.ts";
+import { joinToken, REVIEWS_AND_CALLER, RUNTIME, shareRuntime } from "./mesh.ts";
 import { testPackages } from "./test-packages.ts";
 
 setDefaultTimeout(900_000);
 const isHere = canBoot("canary upgrades", ["dpkg-deb", "rpmbuild", "ansible-playbook"]);
 
-const RESOURCES = `
-apiVersion: ironmesh.dev/v1
-kind: Workload
-metadata: { name: reviews, namespace: default }
-spec:
-  hosts: [a]
-  serviceAccount: reviews
-  process: { user: reviews }
-  services: [{ name: reviews, ports: [{ port: 9080, name: http }] }]
----
-apiVersion: ironmesh.dev/v1
-kind: Workload
-metadata: { name: productpage, namespace: default }
-spec: { hosts: [b], serviceAccount: productpage, process: { user: productpage } }
-`;
 /** Fails every fourth request while /srv/fails exists and a build is on trial. */
 const APP = `const fs = require("node:fs"); let n = 0;
 const fails = () => fs.existsSync("/srv/fails") && fs.readdirSync("/var/lib/ironmesh/agent").includes("build-trial");
@@ -127,7 +112,7 @@ test.skipIf(!isHere)("the Ansible roles install server and agent from a package"
   await c.sh(
     "meshctl operator create me --state-dir /var/lib/ironmesh/server | meshctl login https://127.0.0.1:15010 --ca-sha256 $(cat /var/lib/ironmesh/server/ca-sha256)",
   );
-  c.write("root/r.yaml", RESOURCES);
+  c.write("root/r.yaml", REVIEWS_AND_CALLER);
   await c.sh("meshctl apply -f /root/r.yaml");
   await install(b, "1.0");
   await b.sh(`echo ${await joinToken(c, "b", ["productpage"])} | meshctl join - --no-check`);

@@ -1,17 +1,19 @@
-// Hosts of a scaling group on machines that boot. Machine a has the package's files, and runs Debian's cloud-init with the example of the
+// Hosts of a scaling group on machines that boot. Machine a has the package, and runs Debian's cloud-init with the example of the
 // docs. Machine b has no package, and gets its token late.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import { readFileSync } from "node:fs";
+import { copyFileSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import type { HostView } from "../../agent/api/operator-api.ts";
 import { runOrThrow } from "../../cli/demo/shell.ts";
-import { PACKAGED_FILES } from "../../cli/service/unit-files.ts";
 import { ADDRESS, eventually, Hosts } from "../support/hosts.ts";
 import type { ImageRecipe } from "./base-image.ts";
 import { canBoot, Machine } from "./machine.ts";
 import { installServer, shareRuntime } from "./mesh.ts";
+import { testPackages } from "./test-packages.ts";
 
 setDefaultTimeout(900_000); // the first hook may make the base images
-const isHere = canBoot("first boot");
+const isHere = canBoot("first boot", ["dpkg-deb", "rpmbuild"]);
 const CLOUD: ImageRecipe = {
   name: "cloud",
   suite: "bookworm",
@@ -46,6 +48,14 @@ afterAll(async () => {
   for (const machine of machines) await machine.remove();
   await hosts.down();
 });
+
+async function installPackage(machine: Machine): Promise<void> {
+  const directory = mkdtempSync(join(tmpdir(), "im-first-boot-"));
+  const deb = join(testPackages(directory, "1.0", "dist/meshctl"), "ironmesh_1.0_amd64.deb");
+  copyFileSync(deb, machine.path("root/ironmesh.deb"));
+  rmSync(directory, { recursive: true });
+  await machine.sh("dpkg -i /root/ironmesh.deb && rm /root/ironmesh.deb");
+}
 
 const members = async (): Promise<string> =>
   (JSON.parse(await server.sh("meshctl host list -o json")) as HostView[])
@@ -82,8 +92,7 @@ test.skipIf(!isHere)(
   "cloud-init joins a new machine with the example, under a name made of its hostname",
   async () => {
     const example = readFileSync("docs/examples/first-boot.cloud-config", "utf8");
-    shareRuntime(a, "/usr/bin/meshctl", "dist/meshctl");
-    for (const { path, text } of PACKAGED_FILES) a.write(path, text);
+    await installPackage(a);
     a.write(`${SEED}/user-data`, example.replace("PASTE_THE_TOKEN_HERE", token), 0o600);
     a.write(`${SEED}/meta-data`, "instance-id: i-1\nlocal-hostname: ip-10-79-1-1\n");
     a.write("etc/cloud/cloud.cfg.d/lab.cfg", "network: {config: disabled}\nlocale: false\n");

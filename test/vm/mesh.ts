@@ -5,6 +5,23 @@ import type { Machine } from "./machine.ts";
 
 export const RUNTIME = "/opt/runtime";
 
+/** An app on host a, and its caller on host b. */
+export const REVIEWS_AND_CALLER = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: reviews, namespace: default }
+spec:
+  hosts: [a]
+  serviceAccount: reviews
+  process: { user: reviews }
+  services: [{ name: reviews, ports: [{ port: 9080, name: http }] }]
+---
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: productpage, namespace: default }
+spec: { hosts: [b], serviceAccount: productpage, process: { user: productpage } }
+`;
+
 /** Gives a machine an executable of this host; default: the JavaScript runtime. */
 export function shareRuntime(machine: Machine, inside = RUNTIME, from = process.execPath): void {
   mkdirSync(dirname(machine.path(inside)), { recursive: true });

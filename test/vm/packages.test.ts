@@ -11,26 +11,11 @@ import type { ImageRecipe } from "./base-image.ts";
 import { callsOf } from "./calls.ts";
 import { filesOf } from "./files.ts";
 import { canBoot, Machine } from "./machine.ts";
-import { joinToken, operator, RUNTIME, shareRuntime } from "./mesh.ts";
+import { joinToken, operator, REVIEWS_AND_CALLER, RUNTIME, shareRuntime } from "./mesh.ts";
 
 setDefaultTimeout(900_000); // builds packages, and perhaps the base image
 const isHere = canBoot("packages", ["dpkg-deb", "rpmbuild"]);
 
-const RESOURCES = `
-apiVersion: ironmesh.dev/v1
-kind: Workload
-metadata: { name: reviews, namespace: default }
-spec:
-  hosts: [a]
-  serviceAccount: reviews
-  process: { user: reviews }
-  services: [{ name: reviews, ports: [{ port: 9080, name: http }] }]
----
-apiVersion: ironmesh.dev/v1
-kind: Workload
-metadata: { name: productpage, namespace: default }
-spec: { hosts: [b], serviceAccount: productpage, process: { user: productpage } }
-`;
 const APP = `Bun.serve({ port: 9080, fetch: (r) => new Response(/URI=([^;]*)/.exec(r.headers.get("x-forwarded-client-cert") ?? "")?.[1] ?? "nobody") });\n`;
 const APP_UNIT = `[Service]\nExecStart=${RUNTIME} /srv/app.js\nUser=reviews\n[Install]\nWantedBy=multi-user.target\n`;
 const WITH_RPM: ImageRecipe = { name: "rpm", suite: "bookworm", packages: ["rpm"], disabled: [] };
@@ -130,7 +115,10 @@ test.skipIf(!isHere)("server install and join use the package's files", async ()
   const { code, stderr } = await c.exec("meshctl", "server", "install");
   expect({ code, stderr }).toMatchObject({ code: 0 });
   await c.sh(/^ +(meshctl login .*)$/m.exec(stderr)?.[1] ?? "false");
-  await operator(c, `cat > /root/r.yaml <<'EOF'\n${RESOURCES}\nEOF\nmeshctl apply -f /root/r.yaml`);
+  await operator(
+    c,
+    `cat > /root/r.yaml <<'EOF'\n${REVIEWS_AND_CALLER}\nEOF\nmeshctl apply -f /root/r.yaml`,
+  );
   await b.sh(`echo ${await joinToken(c, "b", ["productpage"])} | meshctl join -`);
   for (const [machine, unit] of [
     [b, "ironmesh-agent.service"],

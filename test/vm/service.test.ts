@@ -6,29 +6,20 @@ import { eventually, Hosts } from "../support/hosts.ts";
 import { type Calls, callsOf } from "./calls.ts";
 import { filesOf } from "./files.ts";
 import { canBoot, Machine } from "./machine.ts";
-import { installServer, joinToken, operator, RUNTIME, shareRuntime, slowNetwork } from "./mesh.ts";
+import {
+  installServer,
+  joinToken,
+  operator,
+  REVIEWS_AND_CALLER,
+  RUNTIME,
+  shareRuntime,
+  slowNetwork,
+} from "./mesh.ts";
 
 setDefaultTimeout(900_000); // the first hook may make the base image
 const isHere = canBoot("the agent as a service");
 
-const RESOURCES = `
-apiVersion: ironmesh.dev/v1
-kind: Workload
-metadata: { name: reviews, namespace: default }
-spec:
-  hosts: [a]
-  serviceAccount: reviews
-  process: { user: reviews }
-  services: [{ name: reviews, ports: [{ port: 9080, name: http }] }]
----
-apiVersion: ironmesh.dev/v1
-kind: Workload
-metadata: { name: productpage, namespace: default }
-spec:
-  hosts: [b]
-  serviceAccount: productpage
-  process: { user: productpage }
----
+const RESOURCES = `${REVIEWS_AND_CALLER}---
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata: { name: batch, namespace: default }
