@@ -89,6 +89,7 @@ test("the kernel: its version, SYN cookies, io_uring, outgoing ports over the ag
     ...{ check: "table-owner", level: "warning", found: "no owners", next: "upgrade" },
   });
   expect(only(withKernel({ release: "5.10.0-33-amd64" })).level).toBe("warning");
+  expect(only(withKernel({ isSelinuxEnforcing: true })).level).toBe("warning");
   expect(only(withKernel({ synCookies: 2 })).next).toContain("tcp_syncookies=1");
   expect(only(withKernel({ uringDisabled: 2 })).level).toBe("warning");
   const overlap = only(withKernel({ portRange: [1_024, 60_999], reservedPorts: "15000-15060,80" }));

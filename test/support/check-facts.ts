@@ -81,6 +81,7 @@ export const healthyFacts = (more: Partial<Facts> = {}): Facts => ({
   },
   kernel: {
     ...{ release: "6.1.0-28-amd64", hasIpv6: true, uringDisabled: 0, synCookies: 1 },
+    isSelinuxEnforcing: false,
     ...{ portRange: [32_768, 60_999], reservedPorts: "" },
     conntrack: { count: 100, max: 262_144, dropped: 0, forgotten: 0 },
   },

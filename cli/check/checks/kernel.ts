@@ -18,6 +18,7 @@ export function checkKernel(facts: Facts): readonly Finding[] {
   return [
     ...version(facts),
     ...gaps(facts),
+    ...selinux(facts),
     ...uring(facts),
     ...portRange(facts),
     ...cookies(facts),
@@ -54,6 +55,17 @@ function gaps({ gaps: probed }: Facts): readonly Finding[] {
   if (!probed.ok) return [unseen("features", "the kernel's features", probed.error)];
   return probed.value.map(({ name, found, next }) => warning(name, found, next));
 }
+
+const selinux = ({ kernel }: Facts): readonly Finding[] =>
+  kernel.isSelinuxEnforcing
+    ? [
+        warning(
+          "selinux",
+          "SELinux is enforcing, and the package has no policy for it. Debian's policy stops agent and server; Red Hat's is not tested",
+          "journalctl -g 'avc: +denied' # if a service fails. meshctl needs execmem, and ip and nft must use its sockets and pipes",
+        ),
+      ]
+    : [];
 
 function uring(facts: Facts): readonly Finding[] {
   const io = agentOf(facts)?.status.io;
