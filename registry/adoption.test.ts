@@ -20,13 +20,14 @@ const workload = (name: string, uid: number) => ({
   spec: { hosts: ["db"], serviceAccount: name, process: { uid } },
 });
 let uid = 2_000;
-const start = (name: string, withinMs = 60_000) =>
+const start = (name: string, withinMs = 60_000, more: object = {}) =>
   mesh.ask<StepView>("POST", "/v1/adoption/steps", {
     ...{ host: "db", workload: { namespace: "default", name, serviceAccount: name } },
     ...{ services: [], ports: [], hasUdp: false, isNewCaller: true, routes: [], remove: [] },
     ...{ withinMs, watchMs: 1_000, ignoresTraffic: false },
     probes: [{ host: "web", port: 80 }],
     put: [workload(name, uid++)],
+    ...more,
   });
 const report = async (host: string, id: string, event: string, notes: string[] = []) =>
   (await mesh.askAs<StepReportAnswer>(host, "POST", "/v1/adoption/reports", { id, event, notes }))
@@ -91,6 +92,37 @@ test("a new policy undoes the pending step, so that agents store the policy", as
   expect(await left("paused")).toEqual([false, false]);
 });
 
+const undo = (id: string) => mesh.ask("POST", `/v1/adoption/steps/${id}`, { action: "undo" });
+
+test("unrelated changes and a jump of the server's clock leave the step pending", async () => {
+  const id = await watching("steady");
+  const policy = (namespace: string, spec: object) => ({
+    ...{ apiVersion: "security.istio.io/v1", kind: "AuthorizationPolicy" },
+    ...{ metadata: { name: "unrelated", namespace }, spec },
+  });
+  await mesh.apply([
+    ...[policy("shop", {}), policy("default", { selector: { matchLabels: { app: "else" } } })],
+    workload("unrelated", 3_001),
+  ]);
+  mesh.jump(120_000);
+  await report("web", id, "passed");
+  const { leftMs = 0 } = await report("other", id, "running");
+  mesh.jump(-120_000);
+  expect([(await latest())?.phase, leftMs > 0, leftMs < 55_000]).toEqual(["watching", true, true]);
+  await report("db", id, "kept");
+  expect(await left("steady")).toEqual([true, true]);
+});
+
+test("a host cannot aim other hosts' probes at an address that is not its own", async () => {
+  const ports = [{ port: 80, service: "aimed", kind: "http" }];
+  const { id } = (await start("aimed", 60_000, { ports })).body;
+  const places = [{ port: 80, address: "10.0.0.3" }];
+  await mesh.askAs("db", "POST", "/v1/adoption/reports", { id, event: "ready", notes: [], places });
+  expect((await latest())?.notes).toEqual([expect.stringContaining("port 80 is not verified")]);
+  expect(await report("web", id, "ready")).toMatchObject({ phase: "undone" }); // it has no part any more
+  await undo(id);
+});
+
 test("a step cannot be confirmed before it is applied", async () => {
   const { id } = (await start("early")).body;
   const decide = (action: string) => mesh.ask("POST", `/v1/adoption/steps/${id}`, { action });
@@ -104,9 +136,9 @@ fullTierTest()(
   async () => {
     const { id } = (await start("stepped", 10_000)).body;
     await report("db", id, "armed");
-    mesh.pass(-200_000);
+    mesh.jump(-200_000);
     await eventually("the undo", async () => (await latest())?.phase === "undone", 15_000);
-    mesh.pass(200_000);
+    mesh.jump(200_000);
   },
   120_000,
 );
@@ -127,6 +159,31 @@ test("a host's observation is filed under its own name, without other hosts' add
   expect(observed.map(({ host }) => host)).toEqual(["db", "other"]);
   expect(yaml).toContain('ipBlocks: ["10.0.0.2"]');
   expect(yaml).not.toContain("thief");
+});
+
+test("a proposal flags an account that the mesh uses, and avoids the name of a discovered service", async () => {
+  await mesh.registry.close();
+  await mesh.changeStore(1, () => [], "test", [
+    { name: "billing", protocol: "TCP", endpoints: [] },
+  ]);
+  await mesh.restart();
+  await mesh.askAs("other", "PUT", "/v1/observation", {
+    ...{ from: "2026-12-24T13:00:00.000Z", until: "2026-12-24T14:00:00.000Z" },
+    ...{ host: "other", addresses: ["10.0.0.3"], opened: [] },
+    listeners: [
+      { protocol: "tcp", port: 81, addresses: ["::"], uid: 7, user: "first", program: "billing" },
+    ],
+    received: [{ protocol: "tcp", port: 81, count: 1, from: "10.0.0.2" }],
+  });
+  const { yaml } = (await mesh.ask<ProposalView>("GET", "/v1/adoption/proposal")).body;
+  expect(yaml).toContain(
+    "WARNING: other would get the account default/first, which is used by host db",
+  );
+  expect(yaml).toContain("- name: billing-first");
+  const { spec, ...rest } = workload("taker", 3_002);
+  const services = [{ name: "billing", ports: [{ port: 81 }] }];
+  const refused = await start("taker", 60_000, { put: [{ ...rest, spec: { ...spec, services } }] });
+  expect(refused.body.error.message).toContain("would take all calls of the service billing");
 });
 
 test("a restarted server undoes an overdue step, and a late report or confirmation does not revive it", async () => {

@@ -2,6 +2,7 @@
 //
 //   preparing --host armed its switch--> applying --host runs the step--> watching --host disarmed--> kept
 //        +---------------------------------+------------------------------------+--failure, deadline, operator--> undone
+import type { WorkloadSpec } from "./workload.ts";
 
 export const STEP_WITHIN_MIN_MS = 10_000;
 export const STEP_WITHIN_MAX_MS = 3_600_000;
@@ -22,6 +23,8 @@ export interface StepPort {
   readonly port: number;
   readonly service: string;
   readonly kind: ProbeKind;
+  /** Where the app listens, as its host has reported it. Absent: at the host's first address. */
+  readonly address?: string | undefined;
 }
 
 /** A caller that asks one port: in plaintext before the step, and through the mesh after it. */
@@ -66,6 +69,15 @@ export interface StepRequest extends StepChecks {
   readonly remove: readonly string[];
 }
 
+/** What the server reads from a step's resources. Older servers send none of it. */
+export interface StepContent {
+  /** Of the step's Workload. */
+  readonly app?: Pick<WorkloadSpec, "process" | "address"> | undefined;
+  /** Resources (refOf) and names of services that the step changes. Agents store every other change during the step. */
+  readonly resources: readonly string[];
+  readonly services: readonly string[];
+}
+
 /** The unit that every agent gets while a step is pending. */
 export interface PendingStep extends StepChecks {
   readonly id: string;
@@ -74,9 +86,21 @@ export interface PendingStep extends StepChecks {
   readonly address: string;
   /** An operator has confirmed it: the host keeps it as soon as it reaches the server. */
   readonly isConfirmed: boolean;
+  /** Callers wait, because the host has not yet reported where its app listens. */
+  readonly isLocating?: boolean | undefined;
+  readonly content?: StepContent | undefined;
 }
 
-export const STEP_EVENTS = ["ready", "armed", "applied", "passed", "kept", "failed"] as const;
+/** `running`: any host asks how much time is left. It changes nothing. */
+export const STEP_EVENTS = [
+  "ready",
+  "armed",
+  "applied",
+  "passed",
+  "kept",
+  "failed",
+  "running",
+] as const;
 export const STEP_REPORT_PATH = "/v1/adoption/reports";
 
 /** POST to STEP_REPORT_PATH over the host's own mTLS, always on a new connection. */
@@ -85,11 +109,15 @@ export interface StepReport {
   readonly event: (typeof STEP_EVENTS)[number];
   /** Results of probes, or the reason for a failure. */
   readonly notes: readonly string[];
+  /** With `ready` of the step's host: where the app listens. */
+  readonly places?: readonly Pick<StepPort, "port" | "address">[] | undefined;
 }
 export interface StepReportAnswer {
   readonly phase: StepPhase;
   /** After `ready` and `passed`: the server waits for no other host. */
   readonly mayProceed: boolean;
+  /** After `running`, if the step is applied: the time until its undo. */
+  readonly leftMs?: number | undefined;
 }
 
 /** A host's latest step, for operators. */

@@ -24,6 +24,8 @@ export interface ProposedPort {
 }
 export interface ProposedService {
   readonly name: string;
+  /** The evidence for `name`, in words. */
+  readonly why: string;
   readonly ports: readonly ProposedPort[];
 }
 export interface ProposedWorkload {
@@ -57,6 +59,8 @@ export interface Watch {
 export interface ProposalView extends Proposal {
   readonly observed: readonly Watch[];
   readonly yaml: string;
+  /** One sentence for each proposed grant of an account that the mesh already uses. */
+  readonly warnings: readonly string[];
 }
 
 /** GET /dashboard/proposal */

@@ -1,4 +1,5 @@
 import { beforeEach, expect, test } from "bun:test";
+import type { PendingStep } from "../api/adoption.ts";
 import type { Manifest, SignedManifest, Unit, UnitBody } from "../api/session.ts";
 import { SILENT_LOG } from "../base/log.ts";
 import type { Problem } from "../base/result.ts";
@@ -56,6 +57,7 @@ class World {
         hostAddresses: () => [],
         clearSlots() {},
         onSnapshot: (snapshot) => void this.ran.push(snapshot),
+        steps: { judge: async () => "pending", follow() {} },
         log: SILENT_LOG,
       },
     );
@@ -205,4 +207,30 @@ test("two versions that come at once are judged one after the other", async () =
   );
   expect((await Promise.all(both)).map(({ ok }) => ok)).toEqual([true, false]);
   expect(world.versions).toEqual(["1.6"]);
+});
+
+test("an undo and a restart lose the pending step, and keep the changes that came during it", async () => {
+  const step = {
+    ...{ host: "db", workload: { namespace: "default", name: "a", serviceAccount: "a" } },
+    content: { resources: ["security.istio.io/AuthorizationPolicy/default/a"], services: ["a"] },
+  } as unknown as PendingStep;
+  const policy = (hash: string, name: string): Unit => {
+    const type = { apiVersion: "security.istio.io/v1", kind: "AuthorizationPolicy" };
+    const resource = { ...type, metadata: { name, namespace: "default" }, spec: {} };
+    return unitOf(hash, { is: "resource", resource });
+  };
+  const accept = (version: number, ...units: readonly Unit[]) =>
+    plane.accept(...versionOf(1, version, [...arrived(...units).keys()]), arrived(...units));
+  const ofStep = [MESH, policy("new a", "a"), EMPTY, unitOf("step", { is: "step", step })];
+  await accept(1, MESH, policy("old a", "a"), policy("deleted", "b"));
+  await accept(2, ...ofStep, policy("deleted", "b"));
+  expect(world.compiledAnew).toBe(2);
+  await accept(3, ...ofStep, policy("lockdown", "c"));
+  await plane.settled();
+  const restarted = world.open();
+  await restarted.bootCompiled();
+  await restarted.bootSources();
+  expect(await plane.fallBack()).toBe(true);
+  for (const { unitHashes, position } of [restarted, plane])
+    expect([position.version, ...unitHashes]).toEqual([1, "mesh", "lockdown", "old a"]);
 });

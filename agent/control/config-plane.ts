@@ -208,7 +208,27 @@ export class ConfigPlane {
       return err({ is: "refused", reasons: [verdict?.refusal ?? "this process runs no steps"] });
     const accepted = await this.#run({ manifest, signed, units }, verdict === "pending");
     if (accepted.ok) steps?.follow(step);
+    if (accepted.ok && step !== undefined && verdict === "pending")
+      await this.#storeWithout(step, manifest, units);
     return accepted;
+  }
+
+  /** Stores the other changes of a pending version. The result keeps an older number and has no signature, because the server never made it. */
+  async #storeWithout(step: PendingStep, pending: Manifest, all: readonly Unit[]): Promise<void> {
+    const { withoutStep } = await import("./steps/without-step.ts");
+    const units = withoutStep(step, all, this.#settled?.units ?? []);
+    if (units === undefined) return;
+    const older = this.#settled?.manifest ?? { ...pending, version: pending.version - 1 };
+    const manifest = { ...older, units: units.map(({ hash }) => hash) };
+    const signed = { payload: JSON.stringify(manifest), signature: "", certificates: [] };
+    const built = await this.#compile(manifest, units);
+    if (!built.ok) {
+      const reasons = reasonsOf(built.error);
+      this.#deps.log.error("failed to store the changes made during a step", { reasons });
+      return;
+    }
+    this.#settled = { manifest, signed, units };
+    this.#save(signed, units, built.value.snapshot, [...built.value.slots.numbers.taken]);
   }
 
   /** Stores the running version although its step is pending. Resolves when it is on disk. */
@@ -230,21 +250,29 @@ export class ConfigPlane {
     while (this.#saving !== undefined) await this.#saving;
   }
 
-  async #run(version: Version, isPending = false): Promise<Result<Position, VersionRefusal>> {
-    const { manifest, signed, units } = version;
-    const position = { epoch: manifest.epoch, version: manifest.version };
+  /** Changes nothing: the slots and ports are drafts. */
+  async #compile({ epoch, version }: Position, units: readonly Unit[]) {
+    const refused = (reasons: readonly string[]) => err<VersionRefusal>({ is: "refused", reasons });
     const parts = sortUnits(units);
-    if (!parts.ok) return err({ is: "refused", reasons: [parts.error] });
+    if (!parts.ok) return refused([parts.error]);
     const slots = this.#slots.draft();
     const ports = this.#ports.draft();
     const host = { name: this.#config.host, addresses: this.#deps.hostAddresses() };
     const { strangers, ...sources } = parts.value;
-    const compiled = await this.#deps.compile({ ...position, ...sources, host, slots, ports });
+    const compiled = await this.#deps.compile({ epoch, version, ...sources, host, slots, ports });
     const errors = compiled.problems.filter(({ severity }) => severity === "error");
-    if (errors.length > 0) return err({ is: "refused", reasons: errors.map(textOf) });
+    if (errors.length > 0) return refused(errors.map(textOf));
+    return ok({ snapshot: withStrangers(compiled.snapshot, strangers), slots, ports });
+  }
+
+  async #run(version: Version, isPending = false): Promise<Result<Position, VersionRefusal>> {
+    const { manifest, signed, units } = version;
+    const position = { epoch: manifest.epoch, version: manifest.version };
+    const built = await this.#compile(position, units);
+    if (!built.ok) return built;
+    const { snapshot, slots, ports } = built.value;
     this.#deps.clearSlots(this.#slots.adopt(slots));
     this.#ports.adopt(ports);
-    const snapshot = withStrangers(compiled.snapshot, strangers);
     const hasNewPorts = portsOf(snapshot) !== portsOf(this.#snapshot);
     this.#snapshot = snapshot;
     this.#madeOf = hashOfManifest(signed);
@@ -272,9 +300,13 @@ export class ConfigPlane {
   }
 
   /** One write at a time, and after it only the newest: a burst of versions costs the disk two. */
-  #save(manifest: SignedManifest, units: readonly Unit[], snapshot: Snapshot): void {
-    const slots = this.#slots.entries;
-    const compiled = { manifestHash: this.#madeOf ?? "", snapshot, slots };
+  #save(
+    manifest: SignedManifest,
+    units: readonly Unit[],
+    snapshot: Snapshot,
+    slots = this.#slots.entries,
+  ): void {
+    const compiled = { manifestHash: hashOfManifest(manifest), snapshot, slots };
     this.#toSave = () => this.#deps.store.save({ manifest, units }, compiled);
     this.#saving ??= this.#saveAll();
   }

@@ -15,9 +15,11 @@ export interface HostSockets {
   readonly before: ReadonlySet<string>;
 }
 
+type AppPort = Pick<InboundPort, "appAddress" | "appPort" | "protocol">;
+
 /** A workload's port, and who its processes are. */
 interface Declared {
-  readonly port: InboundPort;
+  readonly port: AppPort;
   readonly selector: LocalWorkload["selector"];
   /** Undefined: they are not chosen by user, or this host does not have him. */
   readonly uid: number | undefined;
@@ -26,7 +28,7 @@ interface Declared {
 /** The snapshot with what this host's sockets add to it. */
 export function withTaken(snapshot: Snapshot, host: HostSockets): Snapshot {
   const taken = new Set<string>();
-  const movedTo = new Map<InboundPort, string>();
+  const movedTo = new Map<AppPort, string>();
   for (const declared of declaredPorts(snapshot, host.owners)) {
     const places = takenOf(declared, host);
     for (const one of declared) {
@@ -48,7 +50,29 @@ export function withTaken(snapshot: Snapshot, host: HostSockets): Snapshot {
   return { ...snapshot, workloads, host: { ...snapshot.host, taken: [...taken].sort() } };
 }
 
-const placeOf = ({ appPort, protocol }: InboundPort, address: string): string =>
+/** The addresses of `host` at which a workload would have this port if it declared it. Those with a listening socket come first. */
+export function addressesOfApp(
+  selector: Declared["selector"],
+  port: AppPort,
+  host: HostSockets,
+): readonly string[] {
+  const taken = takenOf([{ port, selector, uid: uidIn(selector, host.owners) }], host);
+  const here = host.sockets.filter((socket) => isAtPort(socket, port));
+  const isBound = (address: string): boolean =>
+    here.some((socket) => socket.address === address || isAll(socket, address));
+  return [...new Set([port.appAddress, ...host.addresses])]
+    .filter((address) => !taken.has(placeOf(port, address)))
+    .sort((a, b) => Number(isBound(b)) - Number(isBound(a)));
+}
+
+const uidIn = (selector: Declared["selector"], owners: HostSockets["owners"]): Declared["uid"] =>
+  selector.is === "uid"
+    ? selector.uid
+    : selector.is === "user"
+      ? owners.uidOf(selector.user)
+      : undefined;
+
+const placeOf = ({ appPort, protocol }: AppPort, address: string): string =>
   placeText(address, appPort, protocol === "udp");
 
 /** By port number: several workloads may share one. */
@@ -58,12 +82,7 @@ function declaredPorts(
 ): Iterable<Declared[]> {
   const found = new Map<string, Declared[]>();
   for (const { selector, ports } of workloads) {
-    const uid =
-      selector.is === "uid"
-        ? selector.uid
-        : selector.is === "user"
-          ? owners.uidOf(selector.user)
-          : undefined;
+    const uid = uidIn(selector, owners);
     for (const port of ports) {
       const key = placeOf(port, "");
       found.set(key, [...(found.get(key) ?? []), { port, selector, uid }]);
@@ -102,7 +121,7 @@ const loopbackOf = (here: readonly Listening[]): readonly string[] => {
   return [...new Set([...byRoot, ...local].map(({ address }) => address))].slice(0, LOOPBACK_MAX);
 };
 
-const isAtPort = ({ isUdp, port }: Listening, { appPort, protocol }: InboundPort): boolean =>
+const isAtPort = ({ isUdp, port }: Listening, { appPort, protocol }: AppPort): boolean =>
   port === appPort && isUdp === (protocol === "udp");
 
 /** Bound to all addresses, and so to this one. */

@@ -10,6 +10,7 @@ import {
 import { readResources } from "../../agent/api/read-yaml.ts";
 import { titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/session.ts";
+import { SharedAccounts } from "../../agent/policy/adopt/shared-accounts.ts";
 import { CommandFailure, usage } from "../failure.ts";
 import { readValidFiles, tellProblems } from "../resource-files.ts";
 import type { ServerClient } from "../server-client.ts";
@@ -26,25 +27,32 @@ export interface ApplyOptions extends Timing {
   readonly files: readonly string[];
   readonly isDryRun: boolean;
   readonly isApproved: boolean;
+  /** Accounts that `isApproved` may grant although the mesh already uses them. */
+  readonly sharedAccounts: readonly string[];
 }
 
 export async function applySteps(
   client: ServerClient,
   terminal: Terminal,
-  { files, isDryRun, isApproved, ...timing }: ApplyOptions,
+  { files, isDryRun, isApproved, sharedAccounts, ...timing }: ApplyOptions,
 ): Promise<void> {
   const wanted =
     files.length > 0
       ? (await readValidFiles(files, terminal)).resources
       : await proposed(client, terminal);
-  const [{ resources }, { hosts }] = await Promise.all([client.list({}), client.status()]);
+  const [{ resources }, { hosts }, grants] = await Promise.all([
+    client.list({}),
+    client.status(),
+    client.grants(),
+  ]);
   const connected = hosts.filter(({ isConnected }) => isConnected);
   const addresses = new Map(connected.map(({ name, address }) => [name, address]));
   const steps = planSteps(wanted, resources, addresses, timing);
   if (steps.length === 0) return terminal.out("nothing to do: the mesh has all of it");
   for (const [i, step] of steps.entries()) terminal.out(`${i + 1}. ${planText(step)}`);
+  const shared = warnOfShared(steps, new SharedAccounts(grants.hosts, resources), terminal);
   if (isDryRun) return;
-  if (files.length === 0 && !isApproved) await askApproval();
+  if (files.length === 0) await (isApproved ? refuseShared(shared, sharedAccounts) : askApproval());
   terminal.err(
     `A step is undone within ${timing.withinMs / 1_000} s unless its checks pass, even if this command ends. \`meshctl adopt --confirm\` or \`--undo\` decides sooner.`,
   );
@@ -57,7 +65,7 @@ export async function applySteps(
       );
     const started = await client.startStep(step);
     terminal.out(`[${i + 1}/${steps.length}] ${started.title}`);
-    const ended = await follow(client, terminal, started, timing.withinMs);
+    const ended = await follow(client, terminal, started);
     if (ended.phase === "undone")
       throw new CommandFailure(
         `${ended.title} was undone: ${ended.notes.join("; ")}`,
@@ -90,6 +98,29 @@ async function proposed(
   return resources;
 }
 
+/** Returns the names of the accounts that it warned of. */
+function warnOfShared(
+  steps: readonly StepRequest[],
+  accounts: SharedAccounts,
+  terminal: Terminal,
+): readonly string[] {
+  const found = new Map<string, string>();
+  for (const { host, workload } of steps) {
+    const warning = accounts.warning(host, `${workload.namespace}/${workload.serviceAccount}`);
+    if (warning !== undefined) found.set(warning, workload.serviceAccount);
+  }
+  for (const warning of found.keys()) terminal.err(`warning: ${warning}`);
+  return [...new Set(found.values())];
+}
+
+function refuseShared(shared: readonly string[], allowed: readonly string[]): void {
+  if (shared.every((one) => allowed.includes(one))) return;
+  throw usage(
+    "nothing was changed: --yes does not grant accounts that the mesh already uses",
+    `a host can claim any user's name; if you trust these hosts, add --share-accounts ${shared.join(",")}`,
+  );
+}
+
 function planText(step: StepRequest): string {
   const { namespace, serviceAccount } = step.workload;
   const probers = [...new Set(step.probes.map(({ host }) => host))];
@@ -117,15 +148,17 @@ async function follow(
   client: ServerClient,
   terminal: Terminal,
   started: StepView,
-  withinMs: number,
 ): Promise<StepView> {
-  const untilMs = terminal.nowMs() + withinMs + GRACE_MS;
+  // Each answer renews it, because this machine's clock may jump.
+  const deadlineOf = ({ leftMs }: StepView): number => terminal.nowMs() + leftMs + GRACE_MS;
+  let untilMs = deadlineOf(started);
   let shown = 0;
   for (let step = started; ; await terminal.sleep(LOOK_EVERY_MS)) {
     const answer = await client.steps().catch((error: unknown) => {
       if (terminal.nowMs() > untilMs || !(error instanceof CommandFailure)) throw error;
     });
     const found = answer?.steps.find(({ id }) => id === started.id);
+    if (found !== undefined && found.leftMs !== step.leftMs) untilMs = deadlineOf(found);
     if (answer !== undefined && (found === undefined || terminal.nowMs() > untilMs))
       throw new CommandFailure(
         `the outcome of ${started.title} is unknown`,
@@ -152,7 +185,7 @@ export async function decideStep(
       "`meshctl adopt --status` shows how the last steps ended",
     );
   const decided = await client.decideStep(pending.id, action);
-  const { title, phase, notes } = await follow(client, terminal, decided, decided.leftMs);
+  const { title, phase, notes } = await follow(client, terminal, decided);
   if (action === "confirm" && phase === "undone")
     throw new CommandFailure(`${title} was undone: ${notes.join("; ")}`);
   terminal.out(`${title}: ${phase}`);

@@ -2,6 +2,7 @@ import { expect, test } from "bun:test";
 import { type Observation, parseObservation } from "../../agent/api/observation.ts";
 import { readResources } from "../../agent/api/read-yaml.ts";
 import { propose } from "../../agent/policy/adopt/proposal.ts";
+import { SharedAccounts } from "../../agent/policy/adopt/shared-accounts.ts";
 import { writeProposal } from "../../agent/policy/adopt/write.ts";
 import { Containers } from "./containers.ts";
 import { gather } from "./observe.ts";
@@ -74,6 +75,7 @@ test("hosts that were seen together name each other's callers, and others go by 
   });
   // Callers from the internet cannot be listed.
   expect(open).toHaveProperty("rules", [{ to: [{ operation: { ports: ["80"] } }] }]);
+  expect(text).toContain("- name: postgresql # unit postgresql@15-main.service");
   expect(text).toContain("# 12 calls by www-data on web");
   expect(text).toContain("#   meshctl grant add db default/postgres");
 });
@@ -111,6 +113,28 @@ test("of two programs with one port at two addresses one is described, and the o
   const { workloads, leftAlone } = propose([host]);
   expect(workloads.map(({ name }) => name)).toEqual(["app1"]);
   expect(leftAlone).toMatchObject([{ why: "app1 has the same port at another address" }]);
+  const reversed = { ...host, listeners: host.listeners.toReversed() };
+  expect(propose([reversed])).toEqual({ workloads, leftAlone });
+});
+
+test("an account counts as used if a policy names it in any form, and not by its own holder", () => {
+  const { resources } = readResources(
+    `apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: vault, namespace: bank }
+spec:
+  rules:
+    - from: [{ source: { serviceAccounts: [default/one] } }]
+    - from: [{ source: { notPrincipals: [td/ns/default/sa/two, "*/sa/three", td/ns/default/sa/fo*] } }]
+    - from: [{ source: { principals: ["*", td/ns/default/*] } }]
+      when: [{ key: source.principal, values: [td/ns/default/sa/five] }]`,
+    "vault.yaml",
+  );
+  const shared = new SharedAccounts([{ host: "a", serviceAccounts: ["default/six"] }], resources);
+  const names = ["one", "two", "three", "four", "five", "six"];
+  const flagged = (host: string) =>
+    [...names, "free"].filter((name) => shared.warning(host, `default/${name}`));
+  expect([flagged("b"), flagged("a")]).toEqual([names, names.slice(0, -1)]);
 });
 
 test("a port that root opened belongs to the user who serves it", () => {

@@ -24,12 +24,22 @@ interface Given extends WatchOptions, ServerOptions, FileOptions {
   readonly ignoreTraffic?: true;
   readonly dryRun?: true;
   readonly yes?: true;
+  readonly shareAccounts?: string;
 }
 
 /** Each mode is an option, and takes these others. */
 const MODES = {
   observe: ["for", "host", "save", "admin", "stateDir"],
-  apply: ["filename", "confirmWithin", "watch", "ignoreTraffic", "dryRun", "yes", "context"],
+  apply: [
+    "filename",
+    "confirmWithin",
+    "watch",
+    "ignoreTraffic",
+    "dryRun",
+    "yes",
+    "shareAccounts",
+    "context",
+  ],
   confirm: ["context"],
   undo: ["context"],
   status: ["context"],
@@ -71,6 +81,10 @@ export const addAdopt: AddCommand = (program, around) => {
     .option("--ignore-traffic", "keep a step although real callers are refused or fail")
     .option("--dry-run", "list the steps and change nothing")
     .option("--yes", "apply the server's proposal without asking")
+    .option(
+      "--share-accounts <names>",
+      "with --yes: also grant these accounts, which the mesh already uses: `a,b`",
+    )
     .option("--confirm", "keep the pending step now, whatever its checks find")
     .option("--undo", "undo the pending step now")
     .option("--status", "show each host's latest step")
@@ -166,6 +180,7 @@ async function apply(around: Surroundings, given: Given): Promise<void> {
   await applySteps(clientOf(around, given), around.terminal, {
     ...{ files: given.filename, withinMs, watchMs, ignoresTraffic: given.ignoreTraffic === true },
     ...{ isDryRun: given.dryRun === true, isApproved: given.yes === true },
+    sharedAccounts: given.shareAccounts?.split(",") ?? [],
   });
 }
 

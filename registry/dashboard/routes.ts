@@ -168,10 +168,10 @@ async function proposalAnswer(
   { store, sessions, observations, steps }: DashboardDeps,
 ): Promise<Response> {
   if ((await sessions.find(getCookie(c, COOKIE, "host"))) === undefined) return refuseNobody(c);
-  const { hosts, resources } = await store.state();
-  const view = observations.proposal(hosts);
+  const state = await store.state();
+  const view = observations.proposal(state);
   const stored = new Map(
-    resources
+    state.resources
       .map(({ document }) => document)
       .filter(
         ({ kind, metadata }) => kind === "Workload" && metadata.namespace === DEFAULT_NAMESPACE,

@@ -81,6 +81,10 @@ const reportBody: z.ZodType<StepReport> = z.object({
   id: z.string().max(64),
   event: z.enum(STEP_EVENTS),
   notes: z.array(note).max(NOTES_MAX),
+  places: z
+    .array(z.object({ port, address: z.string().max(64).optional() }))
+    .max(PROBES_MAX)
+    .optional(),
 });
 const decisionBody = z.strictObject({ action: z.enum(["confirm", "undo"]) });
 
@@ -119,9 +123,7 @@ async function senderOf(
 
 export function adoptionRoutes({ store, steps, observations }: AdoptionDeps) {
   return new Hono<OperatorEnv>()
-    .get("/v1/adoption/proposal", async (c) =>
-      c.json(observations.proposal((await store.state()).hosts)),
-    )
+    .get("/v1/adoption/proposal", async (c) => c.json(observations.proposal(await store.state())))
     .get("/v1/adoption/steps", async (c) =>
       c.json({ steps: await steps.views() } satisfies StepsResponse),
     )

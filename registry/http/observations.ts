@@ -12,14 +12,19 @@ import {
 import { join } from "node:path";
 import { type Observation, parseObservation } from "../../agent/api/observation.ts";
 import type { ProposalView } from "../../agent/api/proposal.ts";
+import { DEFAULT_NAMESPACE } from "../../agent/api/resource.ts";
 import { propose } from "../../agent/policy/adopt/proposal.ts";
+import { SharedAccounts } from "../../agent/policy/adopt/shared-accounts.ts";
 import { writeProposal } from "../../agent/policy/adopt/write.ts";
-import type { HostRecord } from "../store/store.ts";
+import { foundServices } from "../push/found-services.ts";
+import type { HostRecord, MeshState } from "../store/store.ts";
+
+type Proposed = Omit<ProposalView, "yaml" | "warnings">;
 
 export class Observations {
   readonly #directory: string;
   /** Open dashboards ask every few seconds. */
-  #cached: { readonly key: string; readonly view: ProposalView } | undefined;
+  #cached: { readonly key: string; readonly view: Proposed } | undefined;
 
   constructor(stateDir: string) {
     this.#directory = join(stateDir, "observations");
@@ -38,14 +43,25 @@ export class Observations {
       if (!wanted.has(file)) rmSync(file, { force: true });
   }
 
-  /** From the observations of these hosts. */
-  proposal(hosts: readonly HostRecord[]): ProposalView {
-    const key = JSON.stringify(hosts.map((one) => [one.name, membershipOf(one), one.addresses]));
-    if (this.#cached?.key !== key) this.#cached = { key, view: this.#propose(hosts) };
-    return this.#cached.view;
+  /** From the observations of the mesh's hosts. */
+  proposal(state: MeshState): ProposalView {
+    const { hosts, resources } = state;
+    const reserved = foundServices(state).map(({ name }) => name);
+    const members = hosts.map((one) => [one.name, membershipOf(one), one.addresses]);
+    const key = JSON.stringify([members, reserved]);
+    if (this.#cached?.key !== key) this.#cached = { key, view: this.#propose(hosts, reserved) };
+    const { view } = this.#cached;
+    const shared = new SharedAccounts(
+      hosts.map(({ name, serviceAccounts }) => ({ host: name, serviceAccounts })),
+      resources.map(({ document }) => document),
+    );
+    const warnings = view.workloads.flatMap(({ hosts: names, account }) =>
+      names.flatMap((host) => shared.warning(host, `${DEFAULT_NAMESPACE}/${account}`) ?? []),
+    );
+    return { ...view, warnings, yaml: writeProposal(view, view.observed, warnings) };
   }
 
-  #propose(hosts: readonly HostRecord[]): ProposalView {
+  #propose(hosts: readonly HostRecord[], reserved: readonly string[]): Proposed {
     const owners = new Map(hosts.flatMap((host) => host.addresses.map((one) => [one, host.name])));
     const seen = hosts.flatMap((host) => this.#read(host) ?? []);
     // A host that claimed another host's address would be credited with that host's calls.
@@ -53,9 +69,9 @@ export class Observations {
       ...one,
       addresses: one.addresses.filter((address) => (owners.get(address) ?? one.host) === one.host),
     }));
-    const proposal = propose(believed);
+    const proposal = propose(believed, reserved);
     const observed = believed.map(({ host, from, until }) => ({ host, from, until }));
-    return { ...proposal, observed, yaml: writeProposal(proposal, observed) };
+    return { ...proposal, observed };
   }
 
   /** Undefined: there is none, or it is of an earlier host of this name. */

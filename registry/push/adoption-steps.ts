@@ -5,12 +5,14 @@ import {
   isPendingPhase,
   NOTES_MAX,
   type PendingStep,
+  type StepChecks,
+  type StepContent,
   type StepReport,
   type StepView,
   stepTitle,
   undoAfterMs,
 } from "../../agent/api/adoption.ts";
-import { refOf, titleOf } from "../../agent/api/resource.ts";
+import { ROOT_NAMESPACE, readWorkload, refOf, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/session.ts";
 import {
   type HostRecord,
@@ -60,14 +62,28 @@ export function withPendingStep(state: MeshState): MeshState {
 export function stepUnitOf(hosts: readonly HostRecord[]): PendingStep | undefined {
   const host = pendingIn(hosts);
   if (host === undefined || !isPendingPhase(host.step.phase)) return undefined;
-  const { id, phase, checks, confirmedBy } = host.step;
+  const { id, phase, checks, confirmedBy, content, isLocating } = host.step;
   const address = host.addresses[0] ?? "";
-  return { ...checks, id, phase, address, isConfirmed: confirmedBy !== undefined };
+  const isConfirmed = confirmedBy !== undefined;
+  return { ...checks, id, phase, address, isConfirmed, content, isLocating };
 }
 
-export const viewOf = ({ name, step }: StepHost, nowMs: number): StepView => ({
+/** `touched`: the step's resources, and the stored ones that it replaces or removes. */
+export function contentOf(checks: StepChecks, touched: readonly ResourceDocument[]): StepContent {
+  const workloads = touched.filter(({ kind }) => kind === "Workload");
+  const own = workloads.find(({ metadata }) => metadata.name === checks.workload.name);
+  const { process, address } = own === undefined ? {} : readWorkload(own);
+  const services = workloads.flatMap((one) => readWorkload(one).services ?? []);
+  return {
+    app: process && { process, address },
+    resources: [...new Set(touched.map(refOf))],
+    services: [...new Set(services.map(({ name }) => name))],
+  };
+}
+
+export const viewOf = ({ name, step }: StepHost, leftMs: number): StepView => ({
   ...{ id: step.id, host: name, title: stepTitle(step.checks), by: step.by, phase: step.phase },
-  leftMs: isPendingPhase(step.phase) ? Math.max(0, step.untilMs - nowMs) : 0,
+  leftMs: Math.round(leftMs),
   notes: step.notes,
 });
 
@@ -85,20 +101,39 @@ export function undone(host: StepHost, notes: readonly string[]): StepChange {
 }
 
 /**
- * The undo that must be committed with this change of resources, if any. Agents store no version during a step, so a restart or a fallback would
- * lose a new policy. The step's resources would also hide an edit of the same resource. Rollouts are exempt, because the server changes them itself.
+ * The undo that must be committed with this change of resources, if any. The step would hide an edit of its own resources, and a policy for its
+ * Workload changes what its probes compare. Agents store every other change during the step (agent/control/steps/without-step.ts).
  */
 export function undoForEdit(
-  { hosts }: MeshState,
+  { hosts, resources }: MeshState,
   { put, remove, putHosts }: Omit<StepChange, "what">,
   who: string,
 ): StepChange | undefined {
   const host = pendingIn(hosts);
   if (host === undefined || putHosts.some(({ name }) => name === host.name)) return undefined;
-  const edited = [...put.map(keyOf), ...remove].find(({ kind }) => kind !== "Rollout");
-  if (edited === undefined) return undefined;
-  const { kind, namespace, name } = edited;
-  return undone(host, [`${who} changed ${kind} ${namespace}/${name} during the step`]);
+  const keys = new Set([...put.map(keyOf), ...remove].map(keyText));
+  if (keys.size === 0) return undefined;
+  const replaced = resources.flatMap(({ document }) =>
+    keys.has(keyText(keyOf(document))) ? document : [],
+  );
+  const edited = [...put, ...replaced].find((document) => concerns(document, host.step));
+  return edited && undone(host, [`${who} changed ${titleOf(edited)} during the step`]);
+}
+
+function concerns(document: ResourceDocument, { put, remove, content }: StepRecord): boolean {
+  const { kind, metadata, spec } = document;
+  if (content === undefined) return kind !== "Rollout";
+  if ([...put.map(keyOf), ...remove].map(keyText).includes(keyText(keyOf(document)))) return true;
+  if (kind !== "AuthorizationPolicy" && kind !== "PeerAuthentication") return false;
+  const { selector } = spec as { selector?: { matchLabels?: Record<string, string> } };
+  return put.some(
+    ({ kind: ofStep, metadata: { namespace, labels } }) =>
+      ofStep === "Workload" &&
+      [namespace, ROOT_NAMESPACE].includes(metadata.namespace) &&
+      Object.entries(selector?.matchLabels ?? {}).every(
+        ([name, value]) => labels?.[name] === value,
+      ),
+  );
 }
 
 /** Why the step's time ran out. */
@@ -111,18 +146,18 @@ export function overdueNotes({ name, step }: StepHost): readonly string[] {
 }
 
 /** Other hosts that probe. */
-const callersOf = ({ checks }: StepRecord): readonly string[] =>
+export const callersOf = ({ checks }: Pick<StepRecord, "checks">): readonly string[] =>
   [...new Set(checks.probes.map(({ host }) => host))].filter((host) => host !== checks.host);
 
 export const isParty = (step: StepRecord, host: string): boolean =>
   step.checks.host === host || callersOf(step).includes(host);
 
 /** Whether the step's host may go on after this event. */
-export function mayProceed(step: StepRecord, event: StepReport["event"], nowMs: number): boolean {
+export function mayProceed(step: StepRecord, event: StepReport["event"], leftMs: number): boolean {
   const haveAll = (hosts: readonly string[]) => callersOf(step).every((one) => hosts.includes(one));
   if (!isPendingPhase(step.phase)) return false;
   if (event === "passed") return step.confirmedBy !== undefined || haveAll(step.passed);
-  return haveAll(step.ready) || nowMs - step.sinceMs > CALLERS_READY_MAX_MS;
+  return haveAll(step.ready) || PREPARES_MAX_MS - leftMs > CALLERS_READY_MAX_MS;
 }
 
 /** `from`: a party of the pending step. A repeated or untimely report changes nothing, so a host can cause only a few versions. */
@@ -130,14 +165,14 @@ export function reported(
   state: MeshState,
   host: StepHost,
   from: string,
-  { event, notes }: StepReport,
+  { event, notes, places = [] }: StepReport,
   nowMs: number,
 ): StepChange {
   const { step } = host;
   const isOwn = from === host.name;
   const allNotes = [...step.notes, ...notes].slice(0, NOTES_MAX);
-  if (nowMs >= step.untilMs) return undone(host, overdueNotes(host));
   if (event === "failed") return failed(host, from, notes);
+  if (isOwn && event === "ready" && step.isLocating === true) return located(host, places);
   if (!isOwn && event === "ready" && step.phase === "preparing" && !step.ready.includes(from))
     return updated(host, { ready: [...step.ready, from] }, `${from} is ready to probe`);
   if (!isOwn && event === "passed" && step.phase === "watching" && !step.passed.includes(from))
@@ -147,6 +182,23 @@ export function reported(
     return updated(host, { phase: "watching", notes: allNotes }, "applied");
   if (isOwn && event === "kept" && step.phase !== "preparing") return kept(state, host, allNotes);
   return NO_CHANGE;
+}
+
+/** Other hosts probe only addresses that the host has proven to be its own, so a hostile host cannot aim them at a third party. */
+function located(host: StepHost, places: NonNullable<StepReport["places"]>): StepChange {
+  const { checks } = host.step;
+  const ports = checks.ports.map((one) => {
+    const { address = host.addresses[0] ?? "" } =
+      places.find(({ port }) => port === one.port) ?? {};
+    return host.addresses.includes(address) ? { ...one, address } : one;
+  });
+  const hidden = ports.flatMap(({ port, address }) => (address === undefined ? port : []));
+  const probes = checks.probes.filter((one) => !hidden.includes(one.port));
+  const notes = hidden.map(
+    (port) => `port ${port} is not verified from other hosts: the server does not know its address`,
+  );
+  const change = { checks: { ...checks, ports, probes }, notes: notes.slice(0, NOTES_MAX) };
+  return updated(host, { ...change, isLocating: false }, "found the app's addresses");
 }
 
 /** An operator's confirmation overrules other hosts' probes. */
@@ -162,13 +214,21 @@ function armed(host: StepHost, nowMs: number): StepChange {
   const granted = host.serviceAccounts.includes(account) ? undefined : account;
   const serviceAccounts = [...host.serviceAccounts, ...(granted === undefined ? [] : [granted])];
   const probes = checks.probes.filter((one) => one.host === host.name || ready.includes(one.host));
-  const notes = callersOf(host.step)
+  const silent = callersOf(host.step)
     .filter((one) => !ready.includes(one))
     .map((one) => `not verified from ${one}: its agent did not answer`);
+  const notes = [...host.step.notes, ...silent].slice(0, NOTES_MAX);
   const untilMs = nowMs + undoAfterMs(checks);
   return updated(
     { ...host, serviceAccounts },
-    { phase: "applying", checks: { ...checks, probes }, untilMs, granted, notes },
+    {
+      phase: "applying",
+      checks: { ...checks, probes },
+      untilMs,
+      granted,
+      notes,
+      isLocating: false,
+    },
     granted === undefined ? "armed" : `armed, grant ${granted} to host ${host.name}`,
   );
 }

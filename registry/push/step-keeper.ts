@@ -7,14 +7,16 @@ import {
   type StepRequest,
   type StepView,
   stepTitle,
-  undoAfterMs,
 } from "../../agent/api/adoption.ts";
-import { refOf, titleOf, typeOf } from "../../agent/api/resource.ts";
+import { sourceOf } from "../../agent/api/discovered.ts";
+import { DEFAULT_NAMESPACE, refOf, titleOf, typeOf } from "../../agent/api/resource.ts";
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
 import type { MeshState, StepRecord, Store } from "../store/store.ts";
 import {
+  callersOf,
+  contentOf,
   isParty,
   mayProceed,
   NO_CHANGE,
@@ -29,9 +31,11 @@ import {
   viewOf,
 } from "./adoption-steps.ts";
 import { withCreationTimes } from "./creation-times.ts";
+import { foundServices } from "./found-services.ts";
 import type { Hub } from "./hub.ts";
 import { checkDocuments, type Mesh } from "./mesh.ts";
 import { objectionsTo } from "./objections.ts";
+import { StepClock } from "./step-clock.ts";
 
 const LOOK_MS = 500;
 const KINDS = ["Workload", "AuthorizationPolicy", "PeerAuthentication"];
@@ -57,11 +61,12 @@ export class StepKeeper {
   readonly #deps: StepKeeperDeps;
   #timer: Timer;
   #isUndoing = false;
-  /** The pending step's deadline on the monotonic clock. `key` changes when the step gets a new deadline. */
-  #due: { readonly key: string; readonly atMs: number } | undefined;
+  readonly #time: StepClock;
 
+  /** Call it after the mesh is opened. */
   constructor(deps: StepKeeperDeps) {
     this.#deps = deps;
+    this.#time = new StepClock(deps.clock, this.#published);
     this.#timer = this.#wait();
   }
 
@@ -69,12 +74,16 @@ export class StepKeeper {
     this.#timer.cancel();
   }
 
+  get #published(): StepRecord | undefined {
+    return pendingIn(this.#deps.hub.latest?.hosts ?? [])?.step;
+  }
+
   /** Each host's latest step. */
   async views(): Promise<readonly StepView[]> {
     const { hosts } = await this.#deps.store.state();
     return hosts
       .filter((host): host is StepHost => host.step !== undefined)
-      .map((host) => viewOf(host, this.#deps.clock.wallMs()));
+      .map((host) => viewOf(host, this.#time.leftMs(host.step)));
   }
 
   /** Checks the step as `apply` would, then asks its host to prepare. No resource changes yet. */
@@ -93,22 +102,36 @@ export class StepKeeper {
     const stored = new Map(state.resources.map(({ document }) => [refOf(document), document]));
     const nowMs = clock.wallMs();
     const { namespace } = checks.workload;
+    const remove = names.map((name) => ({ ...typeOf("Workload"), namespace, name }));
+    const refs = [...documents, ...remove.map((key) => ({ ...key, metadata: key }))].map(refOf);
+    const content = contentOf(checks, [
+      ...documents,
+      ...refs.flatMap((one) => stored.get(one) ?? []),
+    ]);
+    const found = foundServices(state).find(
+      (one) =>
+        (one.namespace ?? DEFAULT_NAMESPACE) === namespace && content.services.includes(one.name),
+    );
+    if (found !== undefined)
+      return err({
+        message: `the step would take all calls of the service ${found.name} from the source ${sourceOf(found)}: rename the service in the file, or declare it with \`meshctl apply\``,
+      });
     const step: StepRecord = {
       ...{ id: crypto.randomUUID().slice(0, 13), by, checks, phase: "preparing" },
       put: withCreationTimes(documents, stored, nowMs),
-      remove: names.map((name) => ({ ...typeOf("Workload"), namespace, name })),
+      ...{ remove, content, isLocating: callersOf({ checks }).length > 0 },
       replaces: documents.map(refOf).filter((ref) => stored.has(ref)),
       ...{ version: state.version, sinceMs: nowMs, untilMs: nowMs + PREPARES_MAX_MS },
       ...{ ready: [], passed: [], notes: [] },
     };
     const whole = { put: step.put, remove: step.remove, putHosts: [], what: ["adopt"] };
-    const busy = refuseStart(state, checks.host, nowMs);
+    const busy = this.#refuseStart(state, checks.host);
     if (busy !== undefined) return err({ message: busy });
     const tried = await mesh.change({ who: by, isDryRun: true }, () => whole);
     if (!tried.ok) return err({ message: "the step does not fit the mesh", ...tried.error });
     return await this.#commit(by, step.id, (now) => {
       const host = now.hosts.find(({ name }) => name === checks.host);
-      const refusal = refuseStart(now, checks.host, nowMs);
+      const refusal = this.#refuseStart(now, checks.host);
       if (host === undefined || refusal !== undefined) return refusal ?? "";
       return updated({ ...host, step }, {}, "preparing");
     });
@@ -134,6 +157,7 @@ export class StepKeeper {
   /** `from`: as the host's certificate proves it. A step that it has no part in counts as undone. */
   async hear(from: string, report: StepReport): Promise<StepReportAnswer> {
     const { store, clock } = this.#deps;
+    if (report.event === "running") return this.#timeOf(report.id);
     const ofReport = (step: StepRecord | undefined) =>
       step?.id === report.id && isParty(step, from);
     const before = pendingIn((await store.state()).hosts)?.step;
@@ -143,11 +167,23 @@ export class StepKeeper {
       await this.#commit(who, report.id, (state) => {
         const host = pendingIn(state.hosts);
         if (host === undefined || !ofReport(host.step)) return NO_CHANGE;
+        if (this.#isOverdue(host.step)) return undone(host, overdueNotes(host));
         return reported(state, host, from, report, clock.wallMs());
       });
     const step = (await store.state()).hosts.map((host) => host.step).find(ofReport);
     if (step === undefined) return { phase: "undone", mayProceed: false };
-    return { phase: step.phase, mayProceed: mayProceed(step, report.event, clock.wallMs()) };
+    return {
+      phase: step.phase,
+      mayProceed: mayProceed(step, report.event, this.#time.leftMs(step)),
+    };
+  }
+
+  /** Every agent asks once in a step, so the answer comes from memory. */
+  #timeOf(id: string): StepReportAnswer {
+    const step = this.#published;
+    if (step?.id !== id) return { phase: "undone", mayProceed: false };
+    const leftMs = step.phase === "preparing" ? undefined : this.#time.leftMs(step);
+    return { phase: step.phase, mayProceed: false, leftMs };
   }
 
   /** `compute` returns the change, or why there is none. */
@@ -175,19 +211,13 @@ export class StepKeeper {
     });
   }
 
-  /** By either clock: the wall clock's deadline survives a restart, and the monotonic one survives a step back of the wall clock. */
   #isOverdue(step: StepRecord): boolean {
-    const { clock } = this.#deps;
-    const leftMs = step.untilMs - clock.wallMs();
-    const key = `${step.id} ${step.untilMs}`;
-    const maxMs = step.phase === "preparing" ? PREPARES_MAX_MS : undoAfterMs(step.checks);
-    if (this.#due?.key !== key) this.#due = { key, atMs: clock.nowMs() + Math.min(leftMs, maxMs) };
-    return leftMs <= 0 || clock.nowMs() >= this.#due.atMs;
+    return this.#time.leftMs(step) === 0;
   }
 
   async #undoOverdue(): Promise<void> {
-    const { hub, log } = this.#deps;
-    const step = pendingIn(hub.latest?.hosts ?? [])?.step;
+    const { log } = this.#deps;
+    const step = this.#published;
     if (step === undefined || this.#isUndoing || !this.#isOverdue(step)) return;
     this.#isUndoing = true;
     const done = await this.#commit("server", step.id, ({ hosts }) => {
@@ -199,12 +229,12 @@ export class StepKeeper {
     if (!done.ok)
       log.error("failed to undo an overdue step; retrying", { reason: done.error.message });
   }
-}
 
-function refuseStart({ hosts }: MeshState, host: string, nowMs: number): string | undefined {
-  if (!hosts.some(({ name }) => name === host)) return `no host ${host} has joined`;
-  const pending = pendingIn(hosts);
-  if (pending === undefined) return undefined;
-  const { title, by, leftMs } = viewOf(pending, nowMs);
-  return `${by} is adopting ${title}, with up to ${Math.ceil(leftMs / 1_000)} s left: wait, or run \`meshctl adopt --undo\``;
+  #refuseStart({ hosts }: MeshState, host: string): string | undefined {
+    if (!hosts.some(({ name }) => name === host)) return `no host ${host} has joined`;
+    const pending = pendingIn(hosts);
+    if (pending === undefined) return undefined;
+    const { title, by, leftMs } = viewOf(pending, this.#time.leftMs(pending.step));
+    return `${by} is adopting ${title}, with up to ${Math.ceil(leftMs / 1_000)} s left: wait, or run \`meshctl adopt --undo\``;
+  }
 }

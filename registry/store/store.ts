@@ -2,7 +2,7 @@
 // both to it. One write is one transaction. A write names the version it was computed from, so that
 // several servers over one store never lose each other's changes: on `conflict`, read again and compute again.
 
-import type { StepChecks, StepPhase } from "../../agent/api/adoption.ts";
+import type { StepChecks, StepContent, StepPhase } from "../../agent/api/adoption.ts";
 import type { AuditRecord } from "../../agent/api/audit.ts";
 import type { DiscoveredService, DiscoveredTask } from "../../agent/api/discovered.ts";
 import { matchesPattern } from "../../agent/api/join-token.ts";
@@ -76,13 +76,17 @@ export interface StepRecord {
   readonly by: string;
   readonly phase: StepPhase;
   readonly checks: StepChecks;
+  /** Absent: an older server began the step. */
+  readonly content?: StepContent;
+  /** See PendingStep. */
+  readonly isLocating?: boolean;
   /** Both are empty once the step has ended. */
   readonly put: readonly ResourceDocument[];
   readonly remove: readonly ResourceKey[];
   /** Those of `put` that were stored when it began (refOf), and the version at that time. */
   readonly replaces: readonly string[];
   readonly version: number;
-  /** Wall clock. The server undoes it at `untilMs`. */
+  /** Wall clock. The server undoes it at `untilMs`; see registry/push/step-clock.ts. */
   readonly sinceMs: number;
   readonly untilMs: number;
   /** Callers' hosts that have recorded their answers, and that have compared them. */

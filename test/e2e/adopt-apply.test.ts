@@ -1,6 +1,7 @@
 // `meshctl adopt --apply` with real agents: steps that are kept, and sabotaged steps that are undone on the host, on its callers and in the server.
 import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
 import { rmSync, writeFileSync } from "node:fs";
+import { LOOK_EVERY_MS } from "../../agent/control/own-addresses.ts";
 import { runOrThrow } from "../../cli/demo/shell.ts";
 import { fullTierTest } from "../support/full-tier.ts";
 import { ADDRESS, canRun, eventually, type HostName } from "../support/hosts.ts";
@@ -10,7 +11,8 @@ import { UID } from "./ports.ts";
 setDefaultTimeout(300_000);
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("adopt --apply"));
 const test = fullTierTest(can);
-const [APPS, SHOP] = [7400, 7500];
+const [APPS, SHOP, TWIN] = [7400, 7500, 7600];
+const SECOND = ADDRESS.b.replace(/\d+$/, "22");
 /** An address of host c that b reaches by a route of its own. */
 const FAR = "10.80.0.3";
 const ROUTE = `${FAR}/32 via ${ADDRESS.c}`;
@@ -43,6 +45,16 @@ spec:
   selector: { matchLabels: { app: shop } }
   rules:
     - from: [{ source: { serviceAccounts: [client] } }, { source: { ipBlocks: [${FAR}] } }]`;
+
+const OTHER_YAML = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: meanwhile }
+spec:
+  hosts: [a]
+  serviceAccount: client
+  process: { uid: 64123 }
+  services: [{ name: meanwhile, ports: [{ port: 7700, protocol: TCP }] }]`;
 
 beforeAll(async () => {
   if (!can) return;
@@ -124,6 +136,25 @@ test("observed hosts are meshed in steps, with no YAML written by hand", async (
   expect(await mesh.meshctl("adopt", "--apply", "--yes")).toContain("nothing to do");
 });
 
+test("an app is probed at its own address, though another program has its port at the first one", async () => {
+  await sh("b", 0, `ip addr add ${SECOND}/24 dev eth0`);
+  const apps = await mesh.hosts.nodeProgram(new URL("./adopt-apps.ts", import.meta.url).pathname);
+  const twins = [
+    [ADDRESS.b, UID.stranger],
+    [SECOND, UID.versionTwo],
+  ] as const;
+  for (const [BIND, uid] of twins) {
+    mesh.hosts.spawn("b", ["node", apps, `${TWIN}`], { uid, log: `twin-${uid}`, env: { BIND } });
+    const ask = `curl -s -m 5 -w '%{http_code}' http://${BIND}:${TWIN}/`;
+    await eventually("the twin", async () => (await sh("c", UID.outside, ask)) === "200");
+  }
+  await Bun.sleep(LOOK_EVERY_MS + 1_000); // the agent shows the server its new address
+  const yaml = SHOP_YAML.replaceAll("shop", "twin").replace(`${SHOP}`, `${TWIN}`);
+  writeFileSync(file("twin.yaml"), yaml.replace(`${UID.secureOne}`, `${UID.versionTwo}`));
+  const said = await mesh.meshctl("adopt", "--apply", "-f", file("twin.yaml"), "--watch", "1s");
+  expect(said).toContain(`port ${TWIN} for default/client on a: HTTP 200, as before`);
+});
+
 test("a step is undone when the app refuses its callers", async () => {
   const said = await sabotaged(
     () => writeFileSync(file("refuses"), ""),
@@ -157,10 +188,15 @@ test("a step is undone when a firewall closes the mesh's port to a caller", asyn
 test("with agent and server killed, the host and its callers undo the step", async () => {
   const adopting = adoptShop("--confirm-within", WITHIN, "--watch", "7s");
   await untilPending();
+  // A change that comes during the step outlives the undo.
+  writeFileSync(file("other.yaml"), OTHER_YAML);
+  await mesh.meshctl("apply", "-f", file("other.yaml"), "--wait");
+  expect(await takesShop()).toBe(true);
   await Promise.all([mesh.kill("server"), mesh.kill("b")]);
   const isServed = async () => (await status("a", UID.client, SHOP)) === "200";
   await eventually("calls as before", isServed, 20_000);
   expect(await takesShop()).toBe(false);
+  expect((await mesh.vipOf("meanwhile")).vip4).toStartWith("240.240.");
   mesh.startServer();
   mesh.startAgent("b");
   expect((await adopting).stderr).toContain("was undone");

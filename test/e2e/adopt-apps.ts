@@ -1,5 +1,5 @@
 // Apps that know nothing of the mesh, each of one protocol. `adopt-apps.mjs PORT [KEY CERTIFICATE]`; without a key only HTTP is served.
-// HTTP answers 403 to other hosts while the file of $REFUSES exists.
+// HTTP answers 403 to other hosts while the file of $REFUSES exists. It listens on $BIND, or on all addresses.
 import { createSocket } from "node:dgram";
 import { existsSync, readFileSync } from "node:fs";
 import { createServer as createHttp } from "node:http";
@@ -13,7 +13,7 @@ createHttp(({ socket }, reply) => {
   const isOwn = socket.remoteAddress === socket.localAddress;
   reply.statusCode = !isOwn && existsSync(process.env["REFUSES"] ?? "") ? 403 : 200;
   reply.end();
-}).listen(port);
+}).listen({ port, host: process.env["BIND"] });
 
 if (key !== undefined && certificate !== undefined) {
   createServer((socket) => socket.on("error", () => {}).end("220 ready\r\n")).listen(port + 1);

@@ -3,6 +3,7 @@
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import type { DiscoveredService } from "../../agent/api/discovered.ts";
 import { EDGES_FORMAT, type EdgeReport, type EdgeSample, UNKNOWN } from "../../agent/api/edges.ts";
 import { parseJoinToken } from "../../agent/api/join-token.ts";
 import type { JoinResponse, Manifest, ServerMessage } from "../../agent/api/session.ts";
@@ -19,6 +20,11 @@ export const TRUST_DOMAIN = "mesh.test";
 const identityOf = (workload: string): string =>
   `spiffe://${TRUST_DOMAIN}/ns/default/sa/${workload}`;
 
+interface Offsets {
+  aheadMs: number;
+  jumpedMs: number;
+}
+
 type Question = Extract<ServerMessage, { type: "decision" }>;
 
 export class ReportingMesh {
@@ -26,12 +32,12 @@ export class ReportingMesh {
   readonly #agents = new Map<string, TestAgent>();
   readonly #credentials = new Map<string, Credentials>();
   readonly #asked = new Map<string, (question: Question) => void>();
-  readonly #clock: { aheadMs: number };
+  readonly #clock: Offsets;
   #nextUid = 20_000;
   registry: Registry;
   readonly operatorToken: string;
 
-  private constructor(directory: string, registry: Registry, clock: { aheadMs: number }) {
+  private constructor(directory: string, registry: Registry, clock: Offsets) {
     this.#directory = directory;
     this.#clock = clock;
     this.registry = registry;
@@ -40,7 +46,7 @@ export class ReportingMesh {
 
   static async start(): Promise<ReportingMesh> {
     const directory = mkdtempSync(join(tmpdir(), "ironmesh-reporting-"));
-    const ahead = { aheadMs: 0 };
+    const ahead = { aheadMs: 0, jumpedMs: 0 };
     const registry = await serve(directory, 0, ahead);
     return new ReportingMesh(directory, registry, ahead);
   }
@@ -55,6 +61,7 @@ export class ReportingMesh {
     versions: number,
     linesOf: (i: number) => readonly string[],
     who = "test",
+    putDiscovered: readonly DiscoveredService[] = [],
   ): Promise<void> {
     const store = new SqliteStore({
       path: embeddedFile(join(this.#directory, "server")),
@@ -64,8 +71,8 @@ export class ReportingMesh {
     for (let i = 0; i < versions; i++)
       await store.commit({
         ...{ put: [], remove: [], putHosts: [], removeHosts: [], putAllocations: [] },
-        ...{ putDiscovered: [], removeDiscovered: [], expectVersion: version + i },
         ...{ who, what: linesOf(i), atMs: Date.now() },
+        ...{ putDiscovered, removeDiscovered: [], expectVersion: version + i },
       });
     await store.close();
   }
@@ -192,13 +199,18 @@ export class ReportingMesh {
   pass(ms: number): void {
     this.#clock.aheadMs += ms;
   }
+
+  /** Sets the wall clock only. */
+  jump(ms: number): void {
+    this.#clock.jumpedMs += ms;
+  }
 }
 
-function serve(directory: string, port: number, ahead: { aheadMs: number }): Promise<Registry> {
+function serve(directory: string, port: number, ahead: Offsets): Promise<Registry> {
   const real = systemClock();
   const clock = {
     nowMs: () => real.nowMs() + ahead.aheadMs,
-    wallMs: () => real.wallMs() + ahead.aheadMs,
+    wallMs: () => real.wallMs() + ahead.aheadMs + ahead.jumpedMs,
   };
   return startRegistry(
     {

@@ -2,6 +2,7 @@
 import type { PendingStep, StepPort } from "../../api/adoption.ts";
 import { writeServerName } from "../../api/mesh-wire.ts";
 import { hostIdentity, spiffeIdOf } from "../../api/spiffe.ts";
+import { isLoopback } from "../../base/ip-text.ts";
 import type { Runner } from "../../os/redirect/runner.ts";
 import type { TrustRoots } from "../../pki/trust-bundle.ts";
 import type { HeldIdentity } from "../identity-files.ts";
@@ -102,9 +103,11 @@ export function callerChecks(step: PendingStep, caller: Caller): readonly Check[
         : spiffeIdOf({ trustDomain, namespace: ofNamespace, serviceAccount });
     const own = caller.identities().find((held) => held.identity === identity);
     if (from !== host || declared === undefined) return [];
+    const { address = step.address, kind } = declared;
+    if (isLoopback(address)) return []; // callers reach it only after the step
     const name = `port ${port} for ${account ?? "the host"} on ${host}`;
     if (own === undefined) return [{ name, before: noKey, after: noKey }];
-    const question = { address: step.address, port, kind: declared.kind };
+    const question = { address, port, kind };
     const way = {
       ...{ own, roots: trust.roots, peer: spiffeIdOf({ trustDomain, ...step.workload }) },
       serverName: writeServerName({ port, service: declared.service, workload, namespace }),

@@ -1,6 +1,8 @@
 // A step on the host that it changes: record the answers, arm the dead-man's switch, run the step, compare, then keep or undo it.
 // The host disarms before it reports `kept`, and the server keeps a step only on that report. So the server never keeps a step that the host has undone.
 import { undoAfterMs } from "../../api/adoption.ts";
+import { uidOf } from "../../os/host-facts.ts";
+import { listListening } from "../../os/listening.ts";
 import { changeAlone } from "../../os/redirect/change-alone.ts";
 import { hostRunner } from "../../os/redirect/runner.ts";
 import { arm } from "../../os/redirect/undo-arming.ts";
@@ -14,6 +16,7 @@ import {
   type UndoRecord,
 } from "../../os/redirect/undo-records.ts";
 import { holderPlaceOf } from "../redirect-input.ts";
+import { placesOf } from "./app-places.ts";
 import { appCheck, type Check, Comparison, callerChecks, routeCheck } from "./comparison.ts";
 import { type RedirectView, report, type StepDeps, StepOver, type StepRun } from "./step-run.ts";
 import { StepTraffic } from "./step-traffic.ts";
@@ -63,7 +66,7 @@ export class HostTrial {
       const notes = cause instanceof StepFailed ? cause.notes : [String(cause)];
       const reasons = cause instanceof StepOver ? ["the server has ended the step"] : notes;
       // The report does not wait for the undo, nor the undo for a server that may be unreachable.
-      const told = report(client, id, "failed", reasons);
+      const told = report(client, { id, event: "failed", notes: reasons });
       await this.#undo().catch((error: unknown) =>
         log.error("failed to undo a step; its watchdog will", { id, cause: String(error) }),
       );
@@ -79,7 +82,7 @@ export class HostTrial {
     if (redirect?.status.isApplied !== true)
       throw new StepFailed(["the host has no redirect rules: see `meshctl status --agent` there"]);
     const [probes, hostState] = await Promise.all([
-      Comparison.begin(this.#probes()),
+      Comparison.begin(await this.#probes()),
       Comparison.begin([
         ...run.step.routes.map((address) => routeCheck(address, hostRunner())),
         redirectCheck(redirect),
@@ -91,11 +94,20 @@ export class HostTrial {
     return await Promise.race([this.#watchSwitch(), this.#watch(probes, hostState, traffic)]);
   }
 
-  #probes(): readonly Check[] {
+  /** Also tells the other hosts where to probe. */
+  async #probes(): Promise<readonly Check[]> {
     const { step } = this.#run;
-    const addresses = new Set([step.address, ...this.#deps.hostAddresses(), "127.0.0.1"]);
-    const apps = step.ports.map((port) => appCheck(port, [...addresses].slice(0, 8)));
-    return [...apps, ...callerChecks(step, this.#deps)];
+    if (step.ports.length === 0) return [];
+    const listed = await listListening(hostRunner());
+    // Without the list the redirect cannot tell programs apart either.
+    const sockets = listed.ok ? listed.value : [];
+    const addresses = this.#deps.hostAddresses();
+    const found = placesOf(step, { sockets, addresses, owners: { uidOf } });
+    const ports = step.ports.map((one) => ({ ...one, address: found.get(one.port)?.[0] }));
+    const places = ports.map(({ port, address }) => ({ port, address }));
+    await this.#run.tell("ready", [], places);
+    const apps = ports.map((one) => appCheck(one, found.get(one.port) ?? []));
+    return [...apps, ...callerChecks({ ...step, ports }, this.#deps)];
   }
 
   async #arm({ settings, status }: RedirectView): Promise<void> {

@@ -69,9 +69,13 @@ export class StepRun {
   }
 
   /** Repeats the report until the server has answered it. */
-  async tell(event: StepReport["event"], notes: readonly string[] = []): Promise<StepReportAnswer> {
+  async tell(
+    event: StepReport["event"],
+    notes: readonly string[] = [],
+    places?: StepReport["places"],
+  ): Promise<StepReportAnswer> {
     for (;;) {
-      const answer = await report(this.#deps.client, this.step.id, event, notes);
+      const answer = await report(this.#deps.client, { id: this.step.id, event, notes, places });
       if (this.isOver || answer?.phase === "undone") throw new StepOver();
       if (answer !== undefined) return answer;
       await this.pause();
@@ -82,11 +86,9 @@ export class StepRun {
 /** Undefined: no server answered. */
 export async function report(
   client: ServerClient,
-  id: string,
-  event: StepReport["event"],
-  notes: readonly string[],
+  { notes, ...rest }: StepReport,
 ): Promise<StepReportAnswer | undefined> {
   const bounded = notes.slice(0, NOTES_MAX).map((note) => note.slice(0, NOTE_CHARS_MAX));
-  const answer = await client.post(STEP_REPORT_PATH, { id, event, notes: bounded });
+  const answer = await client.post(STEP_REPORT_PATH, { ...rest, notes: bounded });
   return answer.ok ? (answer.value as StepReportAnswer) : undefined;
 }

@@ -18,6 +18,8 @@ export class Steps {
   #trial: HostTrial | undefined;
   /** Ends another host's step here if the server falls silent. */
   #deadline: Timer | undefined;
+  /** When this agent first saw the step in preparation. The server's time for it begins later. */
+  #preparingAtMs: number | undefined;
   /** The step whose deadline has passed here. A server that cannot write to its store keeps sending it. */
   #overdueId: string | undefined;
 
@@ -33,7 +35,7 @@ export class Steps {
     const state = this.#run?.step.id === step.id ? this.#trial?.state : undefined;
     if (state === "armed") return "pending";
     if (state === "kept") return "settled";
-    void report(this.#deps.client, step.id, "failed", [NOT_ARMED]);
+    void report(this.#deps.client, { id: step.id, event: "failed", notes: [NOT_ARMED] });
     return { refusal: NOT_ARMED };
   }
 
@@ -41,42 +43,75 @@ export class Steps {
   follow(step: PendingStep | undefined): void {
     if (step?.id !== this.#run?.step.id) this.stop();
     if (step === undefined) return;
-    if (this.#run === undefined) this.#begin(step);
-    else this.#run.step = step;
+    const run = this.#run ?? new StepRun(step, this.#deps);
+    run.step = step;
+    if (run !== this.#run) this.#begin(run);
     if (step.host === this.#deps.host || step.phase === "preparing") return;
-    // Otherwise this host would keep dialling an agent that has undone the step.
-    this.#deadline ??= this.#deps.timers.after(undoAfterMs(step), () => {
-      this.#overdueId = step.id;
-      this.stop();
-      this.#deps.log.warn("the server did not end a step in time; running without it", {
-        id: step.id,
-      });
-      void this.#deps.fallBack();
-    });
+    if (this.#deadline === undefined) this.#start(this.#keepTime(run));
   }
 
   stop(): void {
     if (this.#run !== undefined) this.#run.isOver = true;
     this.#deadline?.cancel();
-    this.#run = this.#trial = this.#deadline = undefined;
+    this.#run = this.#trial = this.#deadline = this.#preparingAtMs = undefined;
   }
 
-  #begin(step: PendingStep): void {
-    const run = new StepRun(step, this.#deps);
+  #begin(run: StepRun): void {
+    const { step } = run;
     this.#run = run;
     if (step.phase !== "preparing") return; // too late to record the answers before the step
+    this.#preparingAtMs = this.#deps.clock.nowMs();
     if (step.host === this.#deps.host) {
       this.#trial = new HostTrial(run, this.#deps);
       void this.#trial.serve();
     } else if (step.probes.some(({ host }) => host === this.#deps.host))
-      this.#probe(run).catch((cause: unknown) => {
-        if (!(cause instanceof StepOver))
-          this.#deps.log.error("failed to probe a step: this is a bug", { cause: String(cause) });
-      });
+      this.#start(this.#probe(run));
+  }
+
+  #start(task: Promise<void>): void {
+    task.catch((cause: unknown) => {
+      if (!(cause instanceof StepOver))
+        this.#deps.log.error("failed to follow a step: this is a bug", { cause: String(cause) });
+    });
+  }
+
+  /**
+   * Undoes another host's step at the server's deadline, because this host would otherwise keep dialling an agent that has undone it. A version may
+   * arrive late and clocks may differ, so the agent asks for the remaining time, and counts it from the moment of its question.
+   */
+  async #keepTime(run: StepRun): Promise<void> {
+    const { clock, client } = this.#deps;
+    const { id, withinMs, content } = run.step;
+    const fullMs = undoAfterMs(run.step);
+    if (content === undefined) return this.#undoIn(fullMs, id); // an older server cannot be asked
+    const knownMs = (this.#preparingAtMs ?? Number.NEGATIVE_INFINITY) + fullMs - clock.nowMs();
+    this.#undoIn(Math.max(knownMs, withinMs - fullMs), undefined);
+    for (;;) {
+      const askedAtMs = clock.nowMs();
+      const answer = await report(client, { id, event: "running", notes: [] });
+      if (run.isOver) return;
+      if (answer?.leftMs !== undefined)
+        return this.#undoIn(askedAtMs + Math.min(answer.leftMs, fullMs) - clock.nowMs(), id);
+      await run.pause();
+    }
+  }
+
+  /** `overdueId`: undefined while the deadline is a guess, so that the server may send the step again. */
+  #undoIn(afterMs: number, overdueId: string | undefined): void {
+    this.#deadline?.cancel();
+    this.#deadline = this.#deps.timers.after(Math.max(0, afterMs), () => {
+      const id = this.#run?.step.id;
+      this.#overdueId = overdueId;
+      this.stop();
+      this.#deps.log.warn("the server did not end a step in time; running without it", { id });
+      void this.#deps.fallBack();
+    });
   }
 
   /** Probes another host's step as its callers on this host. */
   async #probe(run: StepRun): Promise<void> {
+    await run.until(() => run.step.isLocating !== true);
+    if (run.step.phase !== "preparing") return; // the step has begun without this host
     const probes = await Comparison.begin(callerChecks(run.step, this.#deps));
     await run.tell("ready");
     await run.until(() => run.step.phase === "watching");

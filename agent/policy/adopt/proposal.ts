@@ -44,13 +44,17 @@ interface OwnerThere {
   readonly services: Map<string, readonly Port[]>;
 }
 
-export function propose(observations: readonly Observation[]): Proposal {
+/** `reserved`: names of services that the proposal must not declare. */
+export function propose(
+  observations: readonly Observation[],
+  reserved: readonly string[] = [],
+): Proposal {
   const leftAlone: LeftAlone[] = [];
   const callers = new Callers(observations);
   const served = new Served();
   for (const seen of observations) {
     const callersOf = callers.of(seen);
-    for (const listener of seen.listeners) {
+    for (const listener of inOrder(seen)) {
       if (OF_THE_MESH.test(listener.program) && listener.container === undefined) continue;
       const port = { listener, callers: callersOf(listener) };
       const why = whyLeftAlone(port) ?? served.whyNot(seen.host, listener);
@@ -58,7 +62,17 @@ export function propose(observations: readonly Observation[]): Proposal {
       else leftAlone.push({ host: seen.host, what: nameOf(listener), why });
     }
   }
-  return { workloads: together(served.all), leftAlone };
+  return { workloads: together(served.all, reserved), leftAlone };
+}
+
+/** Of two programs with one port number, the one at the host's first address is proposed: names of the mesh lead there. */
+function inOrder({ listeners, addresses: [first] }: Observation): readonly Listener[] {
+  const isAside = ({ addresses }: Listener): number =>
+    Number(!addresses.some((one) => one === first || rangeOf(one) === "unspecified"));
+  const byPort = Map.groupBy(listeners, ({ protocol, port }) => `${protocol} ${port}`);
+  return [...byPort.values()].flatMap((same) =>
+    same.toSorted((a, b) => isAside(a) - isAside(b) || a.uid - b.uid),
+  );
 }
 
 class Served {
@@ -103,6 +117,11 @@ const nameOf = (listener: Listener): string =>
 const serviceOf = ({ container, unit, program }: Listener): string =>
   labelOf(container ?? unit?.replace(/(@.*)?\.service$/, "") ?? program);
 
+const originOf = (listener: Listener): string =>
+  listener.container === undefined && listener.unit !== undefined
+    ? `unit ${listener.unit}`
+    : programOf(listener);
+
 function whyLeftAlone({ listener, callers }: Port): string | undefined {
   const { program, addresses, isDeclared, container } = listener;
   if (isDeclared === true) return "a Workload names it already";
@@ -117,10 +136,13 @@ function whyLeftAlone({ listener, callers }: Port): string | undefined {
 }
 
 /** One Workload for each owner, on all hosts where that owner serves the same ports. */
-function together(served: readonly OwnerThere[]): readonly ProposedWorkload[] {
+function together(
+  served: readonly OwnerThere[],
+  reserved: readonly string[],
+): readonly ProposedWorkload[] {
   const shapeOf = ({ by, services }: OwnerThere): string =>
     JSON.stringify([processOf(by), [...services].map(([name, all]) => [name, keysOf(all)]).sort()]);
-  const holders = new Map<string, string>();
+  const holders = new Map(reserved.map((name) => [name, ""]));
   /** Two owners' programs of one name are not one service. */
   const serviceName = (name: string, by: Owner): string => {
     const holder = holders.get(name) ?? accountOf(by);
@@ -149,7 +171,9 @@ function together(served: readonly OwnerThere[]): readonly ProposedWorkload[] {
       );
       const portOf = (one: Port): ProposedPort =>
         proposedPort(one.listener, all.get(keyOf(one)), everywhere.get(`${name} ${keyOf(one)}`));
-      return { name, ports: ports.map(portOf) };
+      const origins = new Set(ports.map(({ listener }) => originOf(listener)));
+      const renamed = name === own ? "" : `; another service has the name ${own}`;
+      return { name, why: `${[...origins].join(", ")}${renamed}`, ports: ports.map(portOf) };
     });
     const hosts = group.map(({ host }) => host);
     const name = freeName(names, account, first.host);

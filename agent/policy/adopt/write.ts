@@ -12,8 +12,10 @@ const comment = (line: string): string => `# ${line.replaceAll(/[\p{C}\p{Zl}\p{Z
 export function writeProposal(
   { workloads, leftAlone }: Proposal,
   observations: readonly Watch[],
+  warnings: readonly string[] = [],
 ): string {
   const head = [
+    ...warnings.map((line) => `WARNING: ${line}.`),
     ...observations.map(({ host, from, until }) => `Seen on ${host} from ${from} to ${until}.`),
     "Calls of other times are missing, and would be refused: watch for as long as your rarest job needs.",
     ...(workloads.length === 0
@@ -48,6 +50,10 @@ function workloadText({
   services,
 }: ProposedWorkload): string {
   const [field, value] = Object.entries(owner)[0] ?? [];
+  const evidence =
+    services.length === 0
+      ? "it only calls: the policies list its calls"
+      : "it serves the ports below";
   return [
     "apiVersion: ironmesh.dev/v1",
     "kind: Workload",
@@ -55,13 +61,13 @@ function workloadText({
     "spec:",
     `  hosts: ${flow(hosts)}`,
     `  serviceAccount: ${text(account)}`,
-    `  process: { ${field}: ${typeof value === "string" ? text(value) : value} }`,
+    `  process: { ${field}: ${typeof value === "string" ? text(value) : value} } ${comment(evidence)}`,
     ...(field === "user" && value === "root"
       ? [`  ${comment("every program that root runs on these hosts")}`]
       : []),
     ...(services.length === 0 ? [] : ["  services:"]),
-    ...services.flatMap(({ name: service, ports }) => [
-      `    - name: ${text(service)}`,
+    ...services.flatMap(({ name: service, why, ports }) => [
+      `    - name: ${text(service)} ${comment(why)}`,
       "      ports:",
       ...ports.map(portText),
     ]),

@@ -204,11 +204,11 @@ function tellUndeclared(
   );
 }
 
-function selectorOf({
+export function selectorOf({
   process: who,
   numTrustedProxies: trustedProxies,
   proxyProtocol,
-}: WorkloadSpec): ProcessSelector {
+}: Pick<WorkloadSpec, "process" | "numTrustedProxies" | "proxyProtocol">): ProcessSelector {
   if (who.agent === true)
     return {
       is: "agent",

@@ -50,7 +50,14 @@ const nothingYet = (): readonly HTMLElement[] => [
   h("code", {}, "meshctl adopt --observe"),
 ];
 
-function parts({ observed, workloads, leftAlone, adopted, yaml }: ProposalPage): HTMLElement[] {
+function parts({
+  observed,
+  workloads,
+  leftAlone,
+  adopted,
+  yaml,
+  warnings,
+}: ProposalPage): HTMLElement[] {
   const watches = observed.map(({ host, from, until }) => `${host} for ${spanText(from, until)}`);
   const cards = workloads.map((one) => card(one, adopted.includes(one.name)));
   const rows = leftAlone.map(({ host, what, why }) =>
@@ -63,6 +70,7 @@ function parts({ observed, workloads, leftAlone, adopted, yaml }: ProposalPage):
       `Observed ${watches.join(", ")}. Callers of other times are missing, and will be refused. To apply it: `,
       h("code", {}, "meshctl adopt --apply"),
     ),
+    ...warnings.map((line) => h("p", { class: "state", "data-health": "degraded" }, line)),
     h("div", { class: "cards" }, ...cards),
     ...(rows.length === 0
       ? []

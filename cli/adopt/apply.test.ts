@@ -1,0 +1,32 @@
+import { expect, test } from "bun:test";
+import type { ServerClient } from "../server-client.ts";
+import type { Terminal } from "../terminal.ts";
+import { applySteps } from "./apply.ts";
+
+const yaml = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: vault }
+spec: { hosts: [new], serviceAccount: vault, process: { user: vault } }`;
+
+test("--yes grants an account that another host holds only if the operator names it", async () => {
+  const client = {
+    proposal: async () => ({ workloads: [{}], observed: [], yaml }),
+    list: async () => ({ resources: [] }),
+    status: async () => ({ hosts: [{ name: "new", isConnected: true }] }),
+    grants: async () => ({ hosts: [{ host: "old", serviceAccounts: ["default/vault"] }] }),
+    startStep: () => Promise.reject(new Error("the step begins")),
+  } as unknown as ServerClient;
+  const said: string[] = [];
+  const terminal = { out() {}, err: (line: string) => said.push(line) } as unknown as Terminal;
+  const apply = (...sharedAccounts: readonly string[]) =>
+    applySteps(client, terminal, {
+      ...{ files: [], isDryRun: false, isApproved: true, sharedAccounts },
+      ...{ withinMs: 60_000, watchMs: 1_000, ignoresTraffic: false },
+    });
+  await expect(apply("other")).rejects.toThrow("--yes does not grant accounts");
+  expect(said).toEqual([
+    "warning: new would get the account default/vault, which is used by host old",
+  ]);
+  await expect(apply("vault")).rejects.toThrow("the step begins");
+});
