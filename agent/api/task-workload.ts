@@ -1,17 +1,9 @@
 // ironmesh.dev TaskWorkload: an operator's rule that gives tasks of Mesos or Nomad an identity. The server turns each selected task
 // into a Workload on its host (registry/push/task-members.ts). See docs/platforms.md.
 import type * as z from "zod";
-import { portProtocolName, saysUdp } from "./port-protocol.ts";
-import {
-  across,
-  dnsLabel,
-  fields,
-  filledList,
-  labels,
-  list,
-  nonEmpty,
-  port,
-} from "./schema-parts.ts";
+import { portProtocolName } from "./port-protocol.ts";
+import { across, dnsLabel, fields, labels, list, nonEmpty } from "./schema-parts.ts";
+import { callersPort, servicesWith } from "./workload-services.ts";
 
 const mesosTasks = fields({
   principal: nonEmpty
@@ -39,7 +31,7 @@ const nomadTasks = fields({
 });
 
 const servicePort = fields({
-  port: port.describe("Port that callers use."),
+  port: callersPort,
   name: dnsLabel.optional().describe("Name of the port, as in a Workload."),
   protocol: portProtocolName.optional().describe("As in a Workload."),
   taskPort: nonEmpty
@@ -47,20 +39,6 @@ const servicePort = fields({
     .describe(
       "Name of the task's port. Mesos ports without a name are `port0`, `port1` and so on. Default: the task's first port.",
     ),
-});
-
-const service = fields({
-  name: dnsLabel.describe("Callers reach it as NAME, NAME.NAMESPACE and NAME.NAMESPACE.mesh."),
-  ports: filledList(servicePort)
-    .check(
-      across((ports, report) => {
-        ports.forEach((p, i) => {
-          if (ports.findIndex((q) => q.port === p.port && saysUdp(q) === saysUdp(p)) !== i)
-            report(`is declared twice: ${p.port}`, i, "port");
-        });
-      }),
-    )
-    .describe("Ports of the service."),
 });
 
 export const taskWorkloadSpec = fields({
@@ -73,15 +51,7 @@ export const taskWorkloadSpec = fields({
   serviceAccount: dnsLabel.describe(
     "The identity of the selected tasks. A task gets it only on a host that is granted it (`meshctl grant`).",
   ),
-  services: list(service)
-    .check(
-      across((services, report) => {
-        services.forEach((s, i) => {
-          if (services.findIndex((t) => t.name === s.name) !== i)
-            report(`is declared twice: \`${s.name}\``, i, "name");
-        });
-      }),
-    )
+  services: servicesWith(servicePort)
     .optional()
     .describe("Services that the tasks back. Default: none, they only call others."),
   copyLabels: list(nonEmpty)

@@ -15,6 +15,7 @@ import {
   nonEmpty,
   port,
 } from "./schema-parts.ts";
+import { callersPort, servicesWith } from "./workload-services.ts";
 
 const id = (what: string) =>
   z.int().refine((v) => v >= 0 && v < 2 ** 32 - 1, { error: `must be a ${what}` });
@@ -83,7 +84,7 @@ const processes = fields(
 );
 
 const servicePort = fields({
-  port: port.describe("Port that callers use."),
+  port: callersPort,
   name: dnsLabel
     .optional()
     .describe(
@@ -101,26 +102,12 @@ const servicePort = fields({
     .describe(
       "What the host does with connections to the app's port while its agent does not run. REFUSE: resets them. OPEN: the app gets them in plaintext, past mTLS and every policy, so choose it only where an outage is worse than that. Needs nft 1.0 and Linux 5.12 on the host, which otherwise refuses. Not for UDP. Default: REFUSE.",
     ),
-});
-
-const service = fields({
-  name: dnsLabel.describe("Callers reach it as NAME, NAME.NAMESPACE and NAME.NAMESPACE.mesh."),
-  ports: list(servicePort)
-    .check(
-      across((ports, report) => {
-        if (ports.length === 0) report("must not be empty");
-        ports.forEach((p, i) => {
-          if (ports.findIndex((q) => q.port === p.port && saysUdp(q) === saysUdp(p)) !== i)
-            report(`is declared twice: ${p.port}`, i, "port");
-          if (p.whileAgentIsDown === "OPEN" && saysUdp(p))
-            report("cannot be OPEN for UDP", i, "whileAgentIsDown");
-        });
-      }),
-    )
-    .describe(
-      "Ports of the service that this workload backs. One number may be a TCP and a UDP port, as DNS needs it.",
-    ),
-});
+}).check(
+  across((given, report) => {
+    if (given.whileAgentIsDown === "OPEN" && saysUdp(given))
+      report("cannot be OPEN for UDP", "whileAgentIsDown");
+  }),
+);
 
 export const workloadSpec = fields({
   hosts: list(nonEmpty)
@@ -157,15 +144,7 @@ export const workloadSpec = fields({
     .describe(
       "Where the app listens: on the host's addresses (`host`, the default) or only on 127.0.0.1 or ::1 (`loopback`).",
     ),
-  services: list(service)
-    .check(
-      across((services, report) => {
-        services.forEach((s, i) => {
-          if (services.findIndex((t) => t.name === s.name) !== i)
-            report(`is declared twice: \`${s.name}\``, i, "name");
-        });
-      }),
-    )
+  services: servicesWith(servicePort)
     .optional()
     .describe("Services it backs. Default: none, it only calls others."),
   ports: z
