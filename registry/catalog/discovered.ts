@@ -97,6 +97,7 @@ function draftOf(
     name,
     namespace,
     isFound: true,
+    source: sourceOf(service),
     ...(service.source === undefined ? {} : { isForeign: true }),
     ports,
     endpoints: service.endpoints.map((one) => endpointOf(one, namespace, declared.get(keyOf(one)))),

@@ -17,6 +17,8 @@ export interface Draft {
   /** As CatalogService has it. */
   readonly isFound?: true;
   readonly isForeign?: true;
+  /** Of a service that no resource declares. */
+  readonly source?: string;
 }
 
 export interface Gathered {

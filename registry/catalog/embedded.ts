@@ -25,7 +25,12 @@ export class EmbeddedCatalog implements Catalog {
     const { drafts, warnings } = gathered;
     const addressed = [...drafts.values()].filter(({ isNameOnly }) => isNameOnly !== true);
     const hosts = addressed.map(({ host }) => host);
-    const allotment = allot(input.reservations, hosts, input.nowMs);
+    const allotment = allot(
+      input.reservations,
+      hosts,
+      input.nowMs,
+      (host) => drafts.get(host)?.source,
+    );
     if (!allotment.ok) {
       const reason = `no virtual address is free for another service: at most ${VIRTUAL_ADDRESSES_MAX}, and a removed service keeps its own for a day`;
       return err([{ path: "", reason, severity: "error" }]);

@@ -12,6 +12,8 @@ export interface Reservation {
   readonly service: string;
   readonly index: number;
   readonly freedAtMs?: number;
+  /** The source whose service took it. Absent: a resource declared it, or an older server stored it. */
+  readonly source?: string;
 }
 
 export interface Allotment {
@@ -23,21 +25,26 @@ export interface Allotment {
 export const vip4Of = (index: number): string => `240.240.${index >> 8}.${index & 255}`;
 export const vip6Of = (index: number): string => `2001:2::${index.toString(16)}`;
 
-/** Pure: the same reservations and services give the same answer. */
+/** Pure: the same reservations and services give the same answer. `sourceOf`: undefined for a declared service. */
 export function allot(
   before: readonly Reservation[],
   services: Iterable<string>,
   nowMs: number,
+  sourceOf: (service: string) => string | undefined = () => undefined,
 ): Result<Allotment, "exhausted"> {
+  const inUse = (service: string, index: number): Reservation => {
+    const source = sourceOf(service);
+    return source === undefined ? { service, index } : { service, index, source };
+  };
   const wanted = new Set(services);
   const indexOf = new Map<string, number>();
   const changed: Reservation[] = [];
   for (const held of before) {
     if (wanted.has(held.service)) {
       indexOf.set(held.service, held.index);
-      if (held.freedAtMs !== undefined) changed.push({ service: held.service, index: held.index });
+      if (held.freedAtMs !== undefined) changed.push(inUse(held.service, held.index));
     } else if (held.freedAtMs === undefined) {
-      changed.push({ service: held.service, index: held.index, freedAtMs: nowMs });
+      changed.push({ ...held, freedAtMs: nowMs });
     }
   }
   const free = freeIndices(before, wanted, nowMs);
@@ -46,7 +53,7 @@ export function allot(
     const index = free.next().value;
     if (index === undefined) return err("exhausted");
     indexOf.set(service, index);
-    changed.push({ service, index });
+    changed.push(inUse(service, index));
   }
   return ok({ indexOf, changed });
 }

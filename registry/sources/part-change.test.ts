@@ -1,5 +1,7 @@
 import { expect, test } from "bun:test";
 import type { DiscoveredService } from "../../agent/api/discovered.ts";
+import { EmbeddedCatalog } from "../catalog/embedded.ts";
+import { REUSE_AFTER_MS, type Reservation } from "../catalog/virtual-addresses.ts";
 import { ALL_SERVICES_MAX, changeOfPart, SOURCE_ENDPOINTS_MAX, TASKS_MAX } from "./part-change.ts";
 
 const EMPTY = { discovered: [], allocations: [], resources: [] };
@@ -44,4 +46,31 @@ test("a flood of tasks does not push out a task that has an identity", () => {
   const state = { ...EMPTY, resources: [{ document, revision: 1 }] };
   const { putTasks = [] } = changeOfPart("mesos", { ...partOf(), tasks }, state, 0).change;
   expect([putTasks.length, putTasks.some(({ id }) => id === "b/api")]).toEqual([TASKS_MAX, true]);
+});
+
+test("a source that churns its names runs out of virtual addresses alone, and for a day", () => {
+  const reserved = new Map<string, Reservation>();
+  const admit = (source: string, names: readonly string[], nowMs = 0): number => {
+    const allocations = [...reserved.values()];
+    const part = partOf(...names.map((name) => service(name, 0)));
+    const { putDiscovered } = changeOfPart(source, part, { ...EMPTY, allocations }, nowMs).change;
+    const mesh = { resources: [], hosts: [], reservations: allocations, nowMs };
+    const view = new EmbeddedCatalog().view({ ...mesh, discovered: putDiscovered });
+    for (const one of view.ok ? view.value.reservationsChanged : []) reserved.set(one.service, one);
+    return putDiscovered.length;
+  };
+  const rounds = times(10, (round) =>
+    admit(
+      "ci",
+      times(2_000, (i) => `job-${round}-${i}`),
+    ),
+  );
+  expect(rounds.slice(-3)).toEqual([2_000, 383, 0]);
+  expect(
+    admit(
+      "k8s",
+      times(100, (i) => `app-${i}`),
+    ),
+  ).toBe(100);
+  expect(admit("ci", ["later"], REUSE_AFTER_MS)).toBe(1);
 });

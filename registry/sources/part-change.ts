@@ -133,28 +133,36 @@ function admitted(
   notes: string[],
 ): DiscoveredService[] {
   const holders = new Map(discovered.map((one) => [fullName(one), sourceOf(one)]));
-  const reserved = allocations.filter(
-    ({ freedAtMs = nowMs }) => nowMs - freedAtMs < REUSE_AFTER_MS,
-  );
-  // A removed service keeps its virtual address for a day. Half of them stay free for the services that operators declare.
   const held = found.filter((one) => holders.get(fullName(one)) === source).length;
   const others = source === REGISTRY_SOURCE ? 0 : ofOtherSources(source, { discovered }).length;
-  let room = Math.min(
-    Math.min(SERVICES_MAX, ALL_SERVICES_MAX - others) - held,
-    VIRTUAL_ADDRESSES_MAX / 2 - reserved.length,
-  );
+  let room = Math.min(SERVICES_MAX, ALL_SERVICES_MAX - others) - held;
+  let addresses = addressesFor(source, allocations, nowMs);
   return found.flatMap((service) => {
     const holder = holders.get(fullName(service));
     let reason = refusalOf(service);
     if (holder !== undefined && holder !== source) reason = `source ${holder} has that name`;
     else if (reason === undefined && holder === undefined && room-- < 1)
       reason = "sources have too many services";
+    else if (reason === undefined && holder === undefined && addresses-- < 1)
+      reason =
+        "this source has used up its share of virtual addresses; a removed service keeps its own for a day";
     if (reason !== undefined) {
       notes.push(`service ${fullName(service)} is left out: ${reason}`);
       return [];
     }
     return { ...bounded(service, notes), ...(source === REGISTRY_SOURCE ? {} : { source }) };
   });
+}
+
+/** How many more virtual addresses the source may take. Sources share half of all; the rest is for the services that operators declare.
+ *  A source never holds more than remain free in that half, so its churn leaves room for the others (dynamic thresholds: Choudhury and
+ *  Hahne, IEEE/ACM ToN 1998). */
+function addressesFor(source: string, allocations: Stored["allocations"], nowMs: number): number {
+  const reserved = allocations.filter(
+    ({ freedAtMs = nowMs }) => nowMs - freedAtMs < REUSE_AFTER_MS,
+  );
+  const own = reserved.filter((one) => one.source === source).length;
+  return Math.floor((VIRTUAL_ADDRESSES_MAX / 2 - reserved.length - own) / 2);
 }
 
 function refusalOf({ name, namespace = "default" }: DiscoveredService): string | undefined {

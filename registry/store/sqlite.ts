@@ -63,6 +63,7 @@ const SECRETS =
 /** Older servers ignore these too. */
 const SOURCES = `
 create table if not exists source_service (name text primary key, record text not null) strict, without rowid;
+create table if not exists allocation_source (idx integer primary key, service text not null, source text not null) strict;
 create table if not exists task (name text primary key, record text not null) strict, without rowid;
 `;
 /** A copy of the operators' lines, which churn of hosts cannot evict. Older servers ignore it. */
@@ -70,6 +71,9 @@ const OPERATORS_AUDIT = `create table if not exists operators_audit (id integer 
   at_ms integer not null, who text not null, what text not null) strict;`;
 const WHOLE_AUDIT = `(select * from operators_audit where version < (select version from audit order by id limit 1)
   union all select * from audit)`;
+/** An older server may have given the index to another service. */
+const ALL_ALLOCATIONS =
+  "select * from allocation left join allocation_source using (idx, service) order by idx";
 const ALL_DISCOVERED =
   "select name, record from discovered union all select name, record from source_service order by name";
 
@@ -87,6 +91,7 @@ interface AllocationRow {
   readonly service: string;
   readonly idx: number;
   readonly freed_at_ms: number | null;
+  readonly source: string | null;
 }
 interface AuditRow {
   readonly version: number;
@@ -152,9 +157,7 @@ export class SqliteStore implements Store {
       hosts: this.#all<RecordRow>("select record from host order by name").map(
         (row) => JSON.parse(row.record) as HostRecord,
       ),
-      allocations: this.#all<AllocationRow>("select * from allocation order by idx").map(
-        allocationOf,
-      ),
+      allocations: this.#all<AllocationRow>(ALL_ALLOCATIONS).map(allocationOf),
       discovered: this.#all<RecordRow>(ALL_DISCOVERED).map(
         (row) => JSON.parse(row.record) as DiscoveredService,
       ),
@@ -200,7 +203,14 @@ export class SqliteStore implements Store {
     for (const { service, index } of allocations) {
       this.#run("delete from allocation where service = ? or idx = ?", [service, index]);
     }
-    for (const { service, index, freedAtMs } of allocations) {
+    for (const { service, index, freedAtMs, source } of allocations) {
+      if (source === undefined) this.#run("delete from allocation_source where idx = ?", [index]);
+      else
+        this.#run("insert or replace into allocation_source values (?, ?, ?)", [
+          index,
+          service,
+          source,
+        ]);
       this.#run("insert into allocation values (?, ?, ?)", [service, index, freedAtMs ?? null]);
     }
   }
@@ -447,6 +457,10 @@ function tokenOf({ record, used_at_ms: usedAtMs }: TokenRow): TokenRecord {
 }
 
 function allocationOf(row: AllocationRow): Allocation {
-  const base = { service: row.service, index: row.idx };
+  const base = {
+    service: row.service,
+    index: row.idx,
+    ...(row.source === null ? {} : { source: row.source }),
+  };
   return row.freed_at_ms === null ? base : { ...base, freedAtMs: row.freed_at_ms };
 }

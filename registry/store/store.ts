@@ -158,6 +158,8 @@ export interface Allocation {
   readonly service: string;
   readonly index: number;
   readonly freedAtMs?: number;
+  /** The source whose service took it. */
+  readonly source?: string;
 }
 
 export type { AuditRecord };

@@ -122,6 +122,14 @@ function commitContract(): void {
     expect((await store.state()).allocations).toEqual([{ service: "b", index: 1 }]);
   });
 
+  test("an allocation keeps its source until the index passes on", async () => {
+    const found = { service: "a", index: 1, freedAtMs: 9, source: "mesos" };
+    await store.commit(change(0, { putAllocations: [found] }));
+    expect((await store.state()).allocations).toEqual([found]);
+    await store.commit(change(1, { putAllocations: [{ service: "a", index: 1 }] }));
+    expect((await store.state()).allocations).toEqual([{ service: "a", index: 1 }]);
+  });
+
   test("a removed host is gone, its name free for another token, and the others stay", async () => {
     const host = (name: string) => ({
       ...{ name, serviceAccounts: [], addresses: ["10.0.0.7"] },
