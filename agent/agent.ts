@@ -23,6 +23,7 @@ import { ProbesWhenDeclared } from "./control/probes-when-declared.ts";
 import { holdsRelays, MOVE_LIMIT_MS, RelayMoves } from "./control/relay-moves.ts";
 import { ServiceLife } from "./control/service-life.ts";
 import { TakenWatch, thisHost } from "./control/taken-watch.ts";
+import { TaskNetworks } from "./control/task-networks.ts";
 import { ThreadCount } from "./control/thread-count.ts";
 import type { FromThread, ThreadKeys, ToThread } from "./control/thread-messages.ts";
 import { Upgrade } from "./control/upgrade.ts";
@@ -32,14 +33,18 @@ import type { AdminSource } from "./observe/admin.ts";
 import { renderPrometheus } from "./observe/prometheus.ts";
 import { findBuilds, signalProcess } from "./os/builds.ts";
 import { systemClock, systemTimers } from "./os/clock.ts";
+import { ContainerCgroups } from "./os/container-cgroups.ts";
 import { followContainers } from "./os/container-names.ts";
 import { FilePages, filePagesKib } from "./os/file-pages.ts";
 import { hostAddresses, listensIpv6 } from "./os/host-facts.ts";
 import { readHostResolvers } from "./os/host-resolvers.ts";
+import { ownersOfHost } from "./os/host-users.ts";
 import { closeLeftBehind, type LeftBehind } from "./os/left-behind.ts";
 import { endListeners, storedName, threadOf } from "./os/listener-names.ts";
 import { MemoryTidy, shrinkHeap } from "./os/memory.ts";
+import { NetworkNamespaces } from "./os/network-namespaces.ts";
 import { type KeptDescriptor, managerWords, Notifier, type ServiceManager } from "./os/notify.ts";
+import { hostRunner } from "./os/redirect/runner.ts";
 import { findPredecessor, type Predecessor, startSuccessor } from "./os/successor.ts";
 import { startThread } from "./os/thread.ts";
 import { isUnitStopping } from "./os/unit-job.ts";
@@ -93,6 +98,7 @@ export class Agent {
   readonly #redirect: HostRedirect;
   readonly #taken: TakenWatch;
   readonly #containers: ContainerWatch;
+  readonly #taskNetworks: TaskNetworks;
   readonly #probes: ProbesWhenDeclared;
   readonly #pool: GossipPool;
   readonly #windows: Windows;
@@ -182,6 +188,7 @@ export class Agent {
       onHostLost: (host) => this.#pool.lose(host),
       onHeartbeatNews: (news) => this.#pool.hearHeartbeats(news),
       onHostChanged: () => {
+        this.#taskNetworks.look();
         this.#redirect.hostChanged();
         this.#taken.hostChanged();
         this.#hostNames.look();
@@ -207,12 +214,24 @@ export class Agent {
       },
     );
     this.#unable.promise.catch(() => {}); // told by start(), or by whoever waits for `unable`
+    const cgroups = new ContainerCgroups(options.stateDir);
+    const namespaces = new NetworkNamespaces();
+    this.#taskNetworks = new TaskNetworks({
+      ...this.#deps,
+      read: (owners) => namespaces.read(owners),
+      cgroupOfContainer: (name) => cgroups.of(name),
+      tell: (names) => this.#threads.tellContainers(names),
+    });
     this.#redirect = new HostRedirect(
       options,
       { hasIpv6: this.#listensIpv6, resolvers: this.#hostNames.names.captured },
       {
         ...this.#deps,
         redirectedCalls: () => this.#threads.redirectedCalls(),
+        owners: {
+          ...ownersOfHost(hostRunner(), cgroups),
+          isBridged: (workload) => this.#taskNetworks.bridged.includes(workload),
+        },
       },
     );
     this.#taken = new TakenWatch({
@@ -224,7 +243,11 @@ export class Agent {
     this.#containers = new ContainerWatch({
       ...this.#deps,
       follow: (events) => followContainers(options.containersSocket, events),
-      tell: (names) => this.#threads.tellContainers(names),
+      cgroups,
+      tell: (names) => {
+        this.#taskNetworks.hear(names);
+        this.#redirect.hostChanged();
+      },
     });
     this.#probes = new ProbesWhenDeclared(options.execProbes, {
       ...this.#deps,
@@ -433,6 +456,7 @@ export class Agent {
     this.#names.follow(snapshot);
     this.#issuerKeys.follow(snapshot);
     this.#containers.follow(snapshot);
+    this.#taskNetworks.follow(snapshot);
     this.#probes.follow(snapshot);
     this.#threads.setSnapshot(this.#taken.begin(snapshot));
     await this.#waiters.until(
@@ -516,6 +540,8 @@ export class Agent {
       redirect: {
         ...redirect,
         missing: [...(redirect.missing ?? []), ...this.#containers.missing],
+        conflicts: [...(redirect.conflicts ?? []), ...this.#taskNetworks.conflicts],
+        bridged: this.#taskNetworks.bridged,
       },
       problems: session?.lastNack ?? [],
       closed: this.#control?.plane.snapshot?.closed,
@@ -536,6 +562,7 @@ export class Agent {
     this.#taken.stop();
     this.#probes.stop();
     this.#containers.stop();
+    this.#taskNetworks.stop();
     this.#issuerKeys.stop();
     const areKept = this.#manager.notifySocket !== undefined;
     const released = this.#upgrade.isDone

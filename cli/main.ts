@@ -73,6 +73,7 @@ async function redirect(verb: RedirectVerb, options: AgentOptions, how: ApplyOpt
   const stored = { stateDir, build: agent.AGENT_BUILD, addresses: facts.hostAddresses() };
   const log = await stderrLog();
   const { RedirectCommand } = await import("../agent/control/redirect-undo.ts");
+  const { ContainerCgroups } = await import("../agent/os/container-cgroups.ts");
   return new RedirectCommand(
     {
       backend: options.redirect === "none" ? "auto" : options.redirect,
@@ -97,7 +98,7 @@ async function redirect(verb: RedirectVerb, options: AgentOptions, how: ApplyOpt
       ...how,
       say: (line) => void process.stderr.write(`${line}\n`),
       runner: hostRunner(),
-      owners: users.ownersOfHost(hostRunner()),
+      owners: users.ownersOfHost(hostRunner(), new ContainerCgroups(stateDir)),
       loadSnapshot: () => readStoredSnapshot(stored, { log }),
     },
   ).run(verb);

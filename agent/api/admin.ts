@@ -42,6 +42,8 @@ export interface AgentStatus {
     readonly missing?: readonly string[];
     /** Workloads with a user that cannot be theirs or a port that cannot be redirected, a sentence each; absent: an older agent. */
     readonly conflicts?: readonly string[];
+    /** Workloads (`NAMESPACE/NAME`) whose addresses on a container bridge the agent found in the kernel; absent: an older agent. */
+    readonly bridged?: readonly string[];
     /** Connections refused because nothing had redirected them; absent: an older agent. */
     readonly refused?: number;
   };

@@ -1,5 +1,6 @@
 // What sources (Consul, Mesos, Nomad, Kubernetes, files) report, as the server stores it. Each source owns its part. The store keeps
 // every part, so traffic does not change while a source is away. See docs/platforms.md.
+import type { TaskPlaces } from "../base/task-mark.ts";
 
 type Labels = { readonly [name: string]: string };
 
@@ -66,7 +67,11 @@ export interface DiscoveredTask {
   readonly cgroups: readonly string[];
   /** Docker's name of it. */
   readonly container?: string;
+  /** Older agents and servers know only `cgroups` and `container`. */
+  readonly morePlaces?: TaskPlaces;
 }
+
+export type TaskProcesses = Pick<DiscoveredTask, "cgroups" | "container" | "morePlaces">;
 
 export const sourceOf = ({ source = REGISTRY_SOURCE }: DiscoveredService): string => source;
 

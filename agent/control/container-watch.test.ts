@@ -20,6 +20,7 @@ function watch() {
   let open = 0;
   const watched = new ContainerWatch({
     timers: clock,
+    cgroups: { of: () => undefined, update: () => {} },
     follow: (events) => {
       asked.push(events);
       open++;

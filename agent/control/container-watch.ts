@@ -3,8 +3,10 @@
 import type { Trouble } from "../api/admin.ts";
 import type { Timer, Timers } from "../base/clock.ts";
 import type { ContainersLine } from "../base/containers-line.ts";
+import type { ContainerCgroups } from "../os/container-cgroups.ts";
 import type { ContainerEvents } from "../os/container-names.ts";
 import type { ContainerNames } from "../policy/container-networks.ts";
+import { containersOf } from "../policy/process-places.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 
 const AGAIN_MS = 1_000;
@@ -14,14 +16,17 @@ const NOT_ASKED: ContainerNames = { containers: [], isLive: true };
 export interface ContainerWatchDeps {
   readonly timers: Timers;
   follow(events: ContainerEvents): { close(): void };
-  /** To the data threads. */
+  readonly cgroups: Pick<ContainerCgroups, "of" | "update">;
+  /** Called after `cgroups` was updated. */
   tell(names: ContainerNames): void;
 }
 
 export class ContainerWatch {
   readonly #deps: ContainerWatchDeps;
-  /** Workloads by the container that they name. */
-  #wanted: ReadonlyMap<string, string> = new Map();
+  /** Containers that workloads name. */
+  #wanted: readonly string[] = [];
+  /** Workloads by the container that must run. A task's further containers may run for a part of its life. */
+  #needed: ReadonlyMap<string, string> = new Map();
   #connection: { close(): void } | undefined;
   #again: Timer | undefined;
   #told: ContainersLine | undefined;
@@ -33,14 +38,15 @@ export class ContainerWatch {
   }
 
   follow({ workloads }: Pick<Snapshot, "workloads">): void {
-    this.#wanted = new Map(
+    this.#wanted = workloads.flatMap(containersOf);
+    this.#needed = new Map(
       workloads.flatMap(({ selector, namespace, name }) =>
         selector.is === "container" ? [[selector.container, `${namespace}/${name}`]] : [],
       ),
     );
     const isAsking = this.#connection !== undefined || this.#again !== undefined;
-    if (this.#wanted.size > 0 && !isAsking) this.#connect();
-    if (this.#wanted.size > 0 || !isAsking) return;
+    if (this.#wanted.length > 0 && !isAsking) this.#connect();
+    if (this.#wanted.length > 0 || !isAsking) return;
     this.stop();
     this.#deps.tell(NOT_ASKED);
   }
@@ -60,7 +66,8 @@ export class ContainerWatch {
       onTold: (told) => {
         this.#told = told;
         this.#code = undefined;
-        const { containers, runtimes } = told;
+        const { containers, runtimes, cgroups = [] } = told;
+        this.#deps.cgroups.update(cgroups);
         this.#deps.tell({ containers, isLive: runtimes.length > 0 });
       },
       onEnd: (code) => {
@@ -80,15 +87,15 @@ export class ContainerWatch {
     const { runtimes = [], containers = [] } = this.#told ?? {};
     if (runtimes.length === 0) return [];
     const running = new Set(containers.map(([name]) => name));
-    return [...this.#wanted]
-      .filter(([container]) => !running.has(container))
+    return [...this.#needed]
+      .filter(([container]) => !running.has(container) && !this.#deps.cgroups.of(container))
       .map(
         ([container, workload]) => `workload ${workload}: this host has no container ${container}`,
       );
   }
 
   get trouble(): Trouble | undefined {
-    const names = [...this.#wanted.keys()].join(", ");
+    const names = this.#wanted.join(", ");
     const found = `containers that Workloads name (${names}) call as their host`;
     if (this.#code !== undefined)
       return {

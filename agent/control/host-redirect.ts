@@ -6,7 +6,6 @@ import type { Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import { ConntrackSocket } from "../os/conntrack-socket.ts";
 import { hostAddresses } from "../os/host-facts.ts";
-import { ownersOfHost } from "../os/host-users.ts";
 import { KernelRules } from "../os/kernel-rules.ts";
 import { DnsLease } from "../os/redirect/lease.ts";
 import { hostRunner } from "../os/redirect/runner.ts";
@@ -46,7 +45,7 @@ export class HostRedirect {
   constructor(
     options: AgentOptions,
     facts: HostRedirectFacts,
-    deps: Pick<RedirectKeeperDeps, "timers" | "log" | "redirectedCalls">,
+    deps: Pick<RedirectKeeperDeps, "timers" | "log" | "redirectedCalls" | "owners">,
   ) {
     const { redirect, mode, excludeUids, excludeCidrs, excludePorts } = options;
     this.#options = options;
@@ -73,7 +72,6 @@ export class HostRedirect {
         conntrack: new ConntrackSocket(),
         hostAddresses,
         runner: hostRunner(),
-        owners: ownersOfHost(hostRunner()),
         onRepaired: () => {
           this.#lease?.renewNow();
           this.#resolved.empty();

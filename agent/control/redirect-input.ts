@@ -16,12 +16,8 @@ import type { RedirectPlan } from "../os/redirect/plan.ts";
 import type { SliceState } from "../os/redirect/slice.ts";
 import { addressesOf } from "../policy/clusters.ts";
 import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../policy/compile/books.ts";
-import {
-  hasNoProcess,
-  type LocalWorkload,
-  type ProcessSelector,
-  type Snapshot,
-} from "../policy/snapshot.ts";
+import { cgroupsOf, containersOf } from "../policy/process-places.ts";
+import type { LocalWorkload, ProcessSelector, Snapshot } from "../policy/snapshot.ts";
 
 export const VIP4_RANGE = "240.240.0.0/16";
 export const VIP6_RANGE = "2001:2::/48";
@@ -72,6 +68,10 @@ export interface HostOwners {
   sliceOf(slice: string): SliceState;
   /** Undefined, or absent: no rule can match that cgroup now. */
   cgroupOf?(path: string): Owner | undefined;
+  /** Undefined, or absent: the container has an address of its own, or does not run. */
+  cgroupOfContainer?(name: string): string | undefined;
+  /** True: that workload (`NAMESPACE/NAME`) calls from a container bridge, so it needs no rule of its own. */
+  isBridged?(workload: string): boolean;
   /** Resolves when these users were looked up, or soon after. Absent: uidOf() knows all. */
   learn?(users: readonly string[]): Promise<void>;
   /** Behind which there are containers and no other machines. */
@@ -104,9 +104,9 @@ export function redirectInputOf(
   const agentPorts = { ...settings, listenerRange: LISTENER_RANGE };
   for (const workload of snapshot.workloads) {
     const name = `${workload.namespace}/${workload.name}`;
-    const found = ownersFor(workload.selector, owners);
-    if (found.length === 0 && !hasNoProcess(workload.selector))
-      missing.push(`workload ${name}: this host has no ${selectorText(workload.selector)}`);
+    const found = ownersFor(workload, owners);
+    const lacking = found.length === 0 ? lackOf(workload, owners) : undefined;
+    if (lacking !== undefined) missing.push(`workload ${name}: this host has no ${lacking}`);
     const [owner, ...otherOwners] = found.filter((one) => {
       const refusal = refuseOwner(one, taken, settings.agentUid);
       if (refusal === undefined) taken.set(ownerText(one), name);
@@ -228,12 +228,16 @@ function portsOf(
 }
 
 /** Empty: not on this host. */
-function ownersFor(selector: ProcessSelector, owners: HostOwners): readonly Owner[] {
-  const found =
-    selector.is === "cgroups"
-      ? selector.cgroups.filter(isCgroupPath).map((path) => owners.cgroupOf?.(path))
-      : [ownerOf(selector, owners)];
-  return found.filter((owner) => owner !== undefined);
+function ownersFor(workload: LocalWorkload, owners: HostOwners): readonly Owner[] {
+  const { selector } = workload;
+  const ofContainers = containersOf(workload).flatMap(
+    (one) => owners.cgroupOfContainer?.(one) ?? [],
+  );
+  const paths = [...cgroupsOf(workload), ...ofContainers].filter(isCgroupPath);
+  return [
+    ...paths.map((path) => owners.cgroupOf?.(path)),
+    selector.is === "cgroups" ? undefined : ownerOf(selector, owners),
+  ].filter((owner) => owner !== undefined);
 }
 
 function ownerOf(
@@ -257,12 +261,19 @@ function ownerOf(
   return state.is === "here" ? { ...selector, cgroup: state.cgroup } : selector;
 }
 
-function selectorText(selector: ProcessSelector): string {
+/** What the host lacks for a workload that no rule matches. Undefined: the workload needs no rule. */
+function lackOf(workload: LocalWorkload, owners: HostOwners): string | undefined {
+  const { selector, namespace, name } = workload;
   if (selector.is === "user") return `user ${selector.user}`;
   if (selector.is === "slice") return `slice ${selector.slice}`;
-  if (selector.is !== "cgroups") return "";
+  if (owners.isBridged?.(`${namespace}/${name}`) === true) return undefined;
+  const effect = "in the host's network it calls as its host or user";
+  const container = containersOf(workload).find((one) => owners.cgroupOfContainer?.(one));
+  if (container !== undefined)
+    return `cgroup of version 2 and no net_cls class id for container ${container}: ${effect} (docs/containers.md)`;
+  if (selector.is !== "cgroups") return undefined;
   const [first = "for it yet"] = selector.cgroups;
-  return `cgroup ${first} (cgroups v1 need a net_cls class id: docs/platforms.md)`;
+  return `cgroup ${first}; if it runs, ${effect} (cgroups v1 need a net_cls class id: docs/platforms.md)`;
 }
 
 const keyOf = ([address, port, protocol = "tcp"]: AddressPort): string =>
@@ -275,5 +286,5 @@ const uniquePairs = (pairs: readonly AddressPort[]): readonly AddressPort[] => [
 export const ownersText = (snapshot: Snapshot, owners: HostOwners): string =>
   JSON.stringify([
     bridgesOf(snapshot, owners),
-    ...snapshot.workloads.map(({ selector }) => ownersFor(selector, owners)),
+    ...snapshot.workloads.map((one) => [ownersFor(one, owners), lackOf(one, owners)]),
   ]);

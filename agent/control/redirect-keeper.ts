@@ -266,8 +266,8 @@ export class RedirectKeeper {
 
   #lookSoon(snapshot: Snapshot): void {
     // Uids and gids as numbers are never missing, nor do they change.
-    const isNamed = snapshot.workloads.some(
-      ({ selector: { is } }) => is === "user" || is === "slice" || is === "cgroups",
+    const isNamed = snapshot.workloads.some(({ selector: { is } }) =>
+      ["user", "slice", "cgroups", "container"].includes(is),
     );
     const isAwaited = this.#looksForTask-- > 0;
     const afterMs = isAwaited ? LOOK_FOR_TASK_MS : isNamed ? LOOK_EVERY_MS : LOOK_SELDOM_MS;

@@ -64,7 +64,7 @@ const TEXTS = 256;
 const textOf: string[] = new Array<string>(TEXTS).fill("0.0.0.0");
 const addressIn = new Int32Array(TEXTS);
 
-function readIpv4(bytes: Uint8Array, at: number): string {
+export function readIpv4(bytes: Uint8Array, at: number): string {
   const [a, b, c, d] = [bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]] as Four;
   const address = (a << 24) | (b << 16) | (c << 8) | d;
   const place = Math.imul(address, 0x9e3779b1) >>> 24;
@@ -76,7 +76,7 @@ function readIpv4(bytes: Uint8Array, at: number): string {
 }
 type Four = [number, number, number, number];
 
-function readIpv6(bytes: Uint8Array, at: number): string {
+export function readIpv6(bytes: Uint8Array, at: number): string {
   const groups: number[] = [];
   for (let i = 0; i < 16; i += 2)
     groups.push(((bytes[at + i] as number) << 8) | (bytes[at + i + 1] as number));

@@ -2,7 +2,7 @@
 import type { ContainersLine } from "../base/containers-line.ts";
 import { readLines } from "./lines.ts";
 
-const LINE_MAX = 1_048_576;
+const LINE_MAX = 2 * 1_048_576;
 
 export interface ContainerEvents {
   onTold(told: ContainersLine): void;

@@ -4,7 +4,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { createServer, type Server, type Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { tellContainers } from "./container-runtimes.ts";
+import { cgroupOf, tellContainers } from "./container-runtimes.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-runtime-"));
 const made: FakeRuntime[] = [];
@@ -172,4 +172,15 @@ test("a runtime that ends takes its containers with it, and is asked again", asy
   await docker.start();
   await told.until(1);
   expect(told.last().containers).toEqual([["jobs", "172.17.0.2"]]);
+});
+
+test("a container's cgroup is the one with its id, never a shared one or another container's", () => {
+  const [id, other] = ["a".repeat(64), "b".repeat(64)];
+  const found = [
+    `0::/system.slice/docker-${id}.scope/init.scope\n`,
+    `7:freezer:/docker/${id}\n0::/system.slice/containerd.service\n`,
+    `7:freezer:/docker/${other}\n0::/docker/${other}\n`,
+    `0::/a b/${id}\n`,
+  ].map((lines) => cgroupOf(id, lines));
+  expect(found).toEqual([`system.slice/docker-${id}.scope`, `docker/${id}`, undefined, undefined]);
 });

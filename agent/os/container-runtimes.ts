@@ -1,9 +1,10 @@
-// Names and addresses of this host's containers, as Docker and podman tell them. Whoever may ask them is as good as root, so this runs in a process of its
+// Names, addresses and cgroups of this host's containers, as Docker and podman tell them. Whoever may ask them is as good as root, so this runs in a process of its
 // own (`meshctl containers`) that does nothing else.
 // Both speak Docker's API. In HTTP/1.0 an answer ends with its connection, and needs no further parsing.
-import { existsSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
 import { connect, type Socket } from "node:net";
-import type { ContainersLine } from "../base/containers-line.ts";
+import { isCgroupPath } from "../base/cgroup-path.ts";
+import { type ContainersLine, isContainerName } from "../base/containers-line.ts";
 import { ipFamily } from "../base/ip-text.ts";
 import { readLines } from "./lines.ts";
 
@@ -30,8 +31,8 @@ const EVENT_MAX = 1_048_576;
 /** Asked about at a time. */
 const LOOKS_MAX = 8;
 const CONTAINERS_MAX = 4_096;
-/** Others cannot be in a Workload. */
-const NAME = /^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,127}$/;
+/** Of containers without an address. With CONTAINERS_MAX it keeps a line within what the agent reads. */
+const CGROUPS_MAX = 1_024;
 
 /** Both runtimes' words. */
 const ENDS = new Set(["die", "died", "cleanup", "destroy", "remove"]);
@@ -40,6 +41,8 @@ const CHANGES = new Set(["start", "restart", "rename", "connect", "disconnect"])
 interface Container {
   readonly name: string;
   readonly addresses: readonly string[];
+  /** Of one without addresses. */
+  readonly cgroup: string | undefined;
 }
 
 /** Calls `tell` with a line at the start, and after each change. */
@@ -70,12 +73,17 @@ export async function tellContainers(
 
 function lineOf(runtimes: readonly Runtime[]): string {
   const live = runtimes.filter(({ isLive }) => isLive);
-  const containers = live
-    .flatMap((runtime) => [...runtime.containers.values()])
+  const all = live.flatMap((runtime) => [...runtime.containers.values()]);
+  const cgroups = all
+    .flatMap(({ name, cgroup }) =>
+      cgroup === undefined || name === "" ? [] : [[name, cgroup] as const],
+    )
+    .slice(0, CGROUPS_MAX);
+  const containers = all
     .flatMap(({ name, addresses }) => addresses.map((address) => [name, address] as const))
     .slice(0, CONTAINERS_MAX);
   const line: ContainersLine = { runtimes: live.map(({ place }) => place.name), containers };
-  return JSON.stringify(line);
+  return JSON.stringify(cgroups.length === 0 ? line : { ...line, cgroups });
 }
 
 class Runtime {
@@ -158,7 +166,8 @@ class Runtime {
     if (this.#asked.get(id) !== question) return;
     this.#asked.delete(id);
     const container = containerOf(told as ToldContainer | undefined);
-    if (container.addresses.length === 0) this.containers.delete(id);
+    if (container.addresses.length === 0 && container.cgroup === undefined)
+      this.containers.delete(id);
     else this.containers.set(id, container);
     if (!this.#isLookingAtAll) this.#onChange();
   }
@@ -175,21 +184,48 @@ interface ToldAddresses {
   readonly GlobalIPv6Address?: string;
 }
 interface ToldContainer {
+  readonly Id?: string;
   readonly Name?: string;
+  readonly State?: { readonly Pid?: number };
   readonly NetworkSettings?: ToldAddresses & {
     readonly Networks?: Readonly<Record<string, ToldAddresses | null>> | null;
   };
 }
 
 /** Undefined: it is gone. */
-function containerOf({ Name = "", NetworkSettings = {} }: ToldContainer = {}): Container {
+function containerOf({
+  Id = "",
+  Name = "",
+  State,
+  NetworkSettings = {},
+}: ToldContainer = {}): Container {
   const name = Name.replace(/^\//, "");
   const told = [NetworkSettings, ...Object.values(NetworkSettings.Networks ?? {})];
-  const addresses = told.flatMap((one) => [one?.IPAddress ?? "", one?.GlobalIPv6Address ?? ""]);
+  const texts = told.flatMap((one) => [one?.IPAddress ?? "", one?.GlobalIPv6Address ?? ""]);
+  const addresses = [...new Set(texts)].filter((address) => ipFamily(address) !== 0);
   return {
-    name: NAME.test(name) ? name : "",
-    addresses: [...new Set(addresses)].filter((address) => ipFamily(address) !== 0),
+    name: isContainerName(name) ? name : "",
+    addresses,
+    cgroup: addresses.length > 0 ? undefined : cgroupOf(Id, cgroupsOfProcess(State?.Pid ?? 0)),
   };
+}
+
+function cgroupsOfProcess(pid: number): string {
+  try {
+    return readFileSync(`/proc/${Number(pid)}/cgroup`, "utf8");
+  } catch {
+    return ""; // the container has ended
+  }
+}
+
+/** The container's own cgroup, given /proc/PID/cgroup of its first process (cgroups(7)): the path down to the part with its id. So a
+ *  reused PID, a cgroup that all containers share, and a sub-cgroup of the container are never taken for it. Version 2 comes first. */
+export function cgroupOf(id: string, lines: string): string | undefined {
+  if (!/^[0-9a-f]{64}$/.test(id)) return undefined;
+  const below = (hierarchy: string): string | undefined =>
+    new RegExp(`^${hierarchy}:/(.*?${id}[^/\\n]*)`, "m").exec(lines)?.[1];
+  const path = below("0:") ?? below("\\d+:[^:\\n]*freezer[^:\\n]*");
+  return path !== undefined && isCgroupPath(path) ? path : undefined;
 }
 
 function request(path: string, target: string): Socket {

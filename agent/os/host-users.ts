@@ -2,6 +2,7 @@
 // in a process of its own: a directory server that does not answer delays nobody here.
 import { readlinkSync } from "node:fs";
 import { containerBridges } from "./container-bridges.ts";
+import type { ContainerCgroups } from "./container-cgroups.ts";
 import { uidOf } from "./host-facts.ts";
 import { type CgroupMounts, cgroupMounts, readCgroup } from "./redirect/cgroup.ts";
 import type { Runner } from "./redirect/runner.ts";
@@ -35,7 +36,7 @@ export function knownUidOf(user: string, dynamic = DYNAMIC_USERS): number | unde
 }
 
 /** Who is who on this host, as the redirect asks. */
-export function ownersOfHost(runner: Pick<Runner, "run">) {
+export function ownersOfHost(runner: Pick<Runner, "run">, containers: ContainerCgroups) {
   const users = new HostUsers({ runner, nowMs: () => performance.now() });
   let mounts: CgroupMounts | undefined;
   return {
@@ -45,6 +46,7 @@ export function ownersOfHost(runner: Pick<Runner, "run">) {
       mounts ??= cgroupMounts();
       return readCgroup(path, mounts);
     },
+    cgroupOfContainer: (name: string) => containers.of(name),
     bridges: () => containerBridges(),
     learn: (names: readonly string[]) => users.learn(names),
   };

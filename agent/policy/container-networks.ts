@@ -1,10 +1,11 @@
 // Which workload a container is: the one that names it, else the one of the narrowest network that holds its address.
 import { type AddressBlocks, addressBlocks } from "./address-block.ts";
+import { containersOf, mayHaveNetwork } from "./process-places.ts";
 import type { LocalWorkload } from "./snapshot.ts";
 
 /** What this host's container runtimes tell of their containers. */
 export interface ContainerNames {
-  /** Containers of one pod share an address. */
+  /** Containers of one pod share an address. An address that the agent found in the kernel has its workload's `NAMESPACE/NAME`. */
   readonly containers: readonly (readonly [name: string, address: string])[];
   /** A container that is not among them may have started a moment ago. */
   readonly isLive: boolean;
@@ -21,20 +22,23 @@ export class ContainerNetworks {
   readonly #networks: readonly Network[];
   readonly #byName: ReadonlyMap<string, number>;
 
-  constructor(workloads: readonly Pick<LocalWorkload, "selector">[]) {
+  constructor(workloads: readonly (Pick<LocalWorkload, "selector"> & Partial<LocalWorkload>)[]) {
     this.#networks = workloads
       .flatMap(({ selector }, workload) =>
         selector.is === "network" ? [networkOf(selector.network, workload)] : [],
       )
       .sort((a, b) => b.bits - a.bits);
-    this.#byName = new Map(
-      workloads.flatMap(({ selector }, workload) =>
-        selector.is === "container" ? [[selector.container, workload]] : [],
-      ),
+    const names = workloads.flatMap((one, workload) =>
+      mayHaveNetwork(one)
+        ? [...containersOf(one), `${one.namespace}/${one.name}`].map(
+            (name) => [name, workload] as const,
+          )
+        : [],
     );
+    this.#byName = new Map(names);
   }
 
-  /** Some workload is a container of a certain name. */
+  /** Some workload is a task, or a container of a certain name. */
   get hasNames(): boolean {
     return this.#byName.size > 0;
   }

@@ -5,6 +5,7 @@
 
 import type { ReadinessProbe } from "../api/probe.ts";
 import type { ClosedPart } from "../api/session.ts";
+import type { TaskPlaces } from "../base/task-mark.ts";
 import type { TlsTerms } from "../base/tls-terms.ts";
 import type { Authorization, OperationMatch } from "./authorization-rules.ts";
 import type { AppPool, Cluster, Endpoint } from "./clusters.ts";
@@ -76,6 +77,8 @@ export interface LocalWorkload extends Sight {
   readonly labels: Labels;
   /** Who its processes are, as the redirect rules match them. */
   readonly selector: ProcessSelector;
+  /** Absent: it is no task of a TaskWorkload. */
+  readonly task?: TaskPlaces | undefined;
   /** Its own outbound listener on 127.0.0.1 and ::1; stable for the workload on this host. */
   readonly outboundPort: number;
   readonly ports: readonly InboundPort[];

@@ -1,7 +1,9 @@
 // A snapshot as the data path uses it: its tables, and per source identity the clusters it may dial. Made at each swap; the
 // clusters themselves live on in the ClusterBook, with their connections.
+
 import type { OriginalDestination } from "../base/net.ts";
 import type { Slots } from "../base/slots.ts";
+import { taskWorkloadOf } from "../base/task-mark.ts";
 import type { FlowFamily } from "../observe/flow-metrics.ts";
 import {
   type ConnectionFamily,
@@ -370,18 +372,22 @@ export class ClientView {
   }
 }
 
-export const partyOf = (
-  workload: string,
+/** Tasks count under the name of their TaskWorkload, as Istio's pods do under their Deployment's: a new task adds no series. */
+export function partyOf(
+  name: string,
   namespace: string,
   identity: string | undefined,
   labels: Labels,
-): Party => ({
-  workload,
-  namespace,
-  principal: identity ?? "unknown",
-  app: labels["app"] ?? labels["service.istio.io/canonical-name"] ?? workload,
-  version: labels["version"] ?? labels["service.istio.io/canonical-revision"] ?? "unknown",
-});
+): Party {
+  const workload = taskWorkloadOf(name, labels) ?? name;
+  return {
+    workload,
+    namespace,
+    principal: identity ?? "unknown",
+    app: labels["app"] ?? labels["service.istio.io/canonical-name"] ?? workload,
+    version: labels["version"] ?? labels["service.istio.io/canonical-revision"] ?? "unknown",
+  };
+}
 
 function onlyOne(workloads: readonly { readonly identity: string }[]): string | undefined {
   const [first] = workloads;

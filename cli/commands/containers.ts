@@ -6,7 +6,7 @@ export const addContainers: AddCommand = (program, { terminal, programs }) => {
     .command("containers")
     .summary("tell the agent which containers run on this host")
     .description(
-      "Writes names and addresses of this host's containers, a line for each change, until standard input ends. Docker and podman answer root alone.",
+      "Writes names, addresses and cgroups of this host's containers, a line for each change, until standard input ends. Docker and podman answer root alone.",
     )
     .action(async () => {
       await programs.containers((line) => terminal.out(line));

@@ -5,12 +5,20 @@ import { saysUdp } from "../../agent/api/port-protocol.ts";
 import { canonicalJson, readWorkload } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/session.ts";
 import type { WorkloadSpec } from "../../agent/api/workload.ts";
+import { PLACES_ANNOTATION, TASK_LABEL } from "../../agent/base/task-mark.ts";
 import type { Excess } from "./route-rules.ts";
 
 /** A field that a later version adds needs an admin until it stands here. */
 const WRITABLE = ["services", "probe", "weight", "numTrustedProxies"];
-/** These labels decide how other hosts reach the Workload's hosts. */
-const HOST_LABELS = [NETWORK, "networking.istio.io/tunnel"];
+const REACH = "decides how other hosts reach the workload's hosts";
+const PROCESSES = "marks a task, which can name further processes";
+/** Metadata that only an admin changes. */
+const RESERVED = [
+  ["labels", NETWORK, REACH],
+  ["labels", "networking.istio.io/tunnel", REACH],
+  ["labels", TASK_LABEL, PROCESSES],
+  ["annotations", PLACES_ANNOTATION, PROCESSES],
+] as const;
 /** Each endpoint carries its Workload's labels and ports to every agent, and agents compile the routes once for each port. */
 const LABEL_CHARS_MAX = 1_024;
 const PORTS_MAX = 32;
@@ -35,9 +43,7 @@ export function* workloadExcesses(
   for (const name of new Set([...oldFields.keys(), ...fields.keys()]))
     if (!WRITABLE.includes(name) && !isSame(oldFields.get(name), fields.get(name)))
       yield [`spec.${name}`, "decides where and as whom the workload runs"];
-  for (const label of HOST_LABELS)
-    if (before.metadata.labels?.[label] !== after.metadata.labels?.[label])
-      yield [`metadata.labels["${label}"]`, "decides how other hosts reach the workload's hosts"];
+  yield* metadataExcesses(before, after);
   if (!isSame(namesOf(old), namesOf(now)))
     yield ["spec.services", "add or remove a service name, which resolves on every host"];
   if (!isSame(appPortsOf(old), appPortsOf(now)))
@@ -48,6 +54,11 @@ export function* workloadExcesses(
   if (labelCharsOf(after) > Math.max(LABEL_CHARS_MAX, labelCharsOf(before)))
     yield ["metadata.labels", `have more than ${LABEL_CHARS_MAX} characters`];
 }
+
+const metadataExcesses = (before: ResourceDocument, after: ResourceDocument): Excess[] =>
+  RESERVED.filter(
+    ([part, name]) => before.metadata[part]?.[name] !== after.metadata[part]?.[name],
+  ).map(([part, name, reason]) => [`metadata.${part}["${name}"]`, reason]);
 
 const portCountOf = ({ services = [] }: WorkloadSpec): number =>
   services.flatMap(({ ports }) => ports).length;

@@ -265,6 +265,7 @@ test("a writer tunes a Workload, and moves it to no other process, host, port or
   ] as const)
     expect([by, edited(whole.replace(from, by))]).toEqual([by, [path]]);
   expect(edited(whole, "{topology.istio.io/network: far}")).toHaveLength(1);
+  expect(edited(whole, "{ironmesh.dev/task-workload: web}")).toHaveLength(1);
   expect(refusedPaths(resource("Workload", EDGE, "shop/edge", "{istio: ingress}"))).toHaveLength(1);
 });
 

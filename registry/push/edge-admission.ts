@@ -1,7 +1,8 @@
 // Whether a host may say what it says of traffic. A host stands at one end of an edge, and that end must be a workload of its own
 // or the host itself, under the identity the server gives it; the other end must be somebody the mesh knows.
 import { type EdgeEnd, type EdgeSample, UNKNOWN } from "../../agent/api/edges.ts";
-import type { MeshFacts } from "./mesh-facts.ts";
+import { taskWorkloadOf } from "../../agent/base/task-mark.ts";
+import type { MeshFacts, WorkloadFacts } from "./mesh-facts.ts";
 
 export type EdgeRefusal =
   /** The end it claims to stand at is not its own. */
@@ -36,7 +37,11 @@ function isOwn(
 ): boolean {
   if (workload === UNKNOWN) return facts.hostOf(identity) === host;
   const known = facts.workload(namespace, workload);
-  return known !== undefined && known.identity === identity && known.hosts.has(host);
+  if (known?.identity !== identity) return false;
+  // Tasks count under the name of their TaskWorkload, which has no hosts itself.
+  const isItsTask = (one: WorkloadFacts): boolean =>
+    one.hosts.has(host) && taskWorkloadOf(one.name, one.labels) === workload;
+  return known.hosts.has(host) || facts.workloadsOf(identity).some(isItsTask);
 }
 
 const backs = ({ namespace, workload }: EdgeEnd, service: string, facts: MeshFacts): boolean =>

@@ -1,14 +1,19 @@
 import { expect, test } from "bun:test";
 import type { DiscoveredTask } from "../../agent/api/discovered.ts";
+import { UNKNOWN } from "../../agent/api/edges.ts";
 import { checkResource } from "../../agent/api/parse-resource.ts";
 import { readWorkload } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/session.ts";
+import { PLACES_ANNOTATION, readTaskPlaces, TASK_LABEL } from "../../agent/base/task-mark.ts";
 import { PortBook, SlotBook } from "../../agent/policy/compile/books.ts";
 import { compile } from "../../agent/policy/compile/compile.ts";
+import { sample } from "../../test/support/reporting-mesh.ts";
 import { EmbeddedCatalog } from "../catalog/embedded.ts";
 import type { MeshState } from "../store/store.ts";
 import { trialOf } from "./check-compiles.ts";
+import { refusalOf } from "./edge-admission.ts";
 import { HostForms } from "./host-forms.ts";
+import { MeshFacts } from "./mesh-facts.ts";
 import { withTaskMembers } from "./task-members.ts";
 import { UnitBook } from "./units.ts";
 
@@ -112,7 +117,7 @@ test("a task on a host without the grant, or without an agent, is no endpoint at
 test("policies see only the labels of a task that the operator lets it choose", () => {
   const labels = { version: "v2", app: "admin", debug: "yes" };
   const { sent } = meshOf([rule("api", { copyLabels: ["version", "app"] })], [task(1, { labels })]);
-  expect(sent[0]?.metadata.labels).toEqual({ app: "api", version: "v2" });
+  expect(sent[0]?.metadata.labels).toEqual({ app: "api", version: "v2", [TASK_LABEL]: "api" });
 });
 
 test("a task cannot lead its callers to the port of another workload", () => {
@@ -183,4 +188,37 @@ test("an agent accepts a version that replaces most of its tasks at once", () =>
     expect(new Set(snapshot.workloads.map((one) => one.outboundPort)).size).toBe(90);
     book.adopt(ports);
   }
+});
+
+test("agents read a task's further places, and never those of another Workload", () => {
+  const morePlaces = { cgroups: ["nomad/a.t"], containers: ["t-a"], networkNamespace: "a" };
+  const { metadata } = meshOf([rule()], [task(1, { morePlaces })]).sent[0] as ResourceDocument;
+  const marked = { ...metadata, labels: metadata.labels ?? {} };
+  expect(readTaskPlaces(marked)).toEqual(morePlaces);
+  expect(readTaskPlaces({ ...marked, name: "api-v2" })).toBeUndefined();
+  const hostile = {
+    cgroups: ["../x", 1],
+    containers: "t-a",
+    networkNamespace: "../../proc/1/ns/net",
+  };
+  for (const text of [JSON.stringify(hostile), "null", "{"])
+    expect(readTaskPlaces({ ...marked, annotations: { [PLACES_ANNOTATION]: text } })).toEqual({
+      cgroups: [],
+      containers: [],
+    });
+});
+
+test("only a host that runs one of its tasks may report traffic under a TaskWorkload's name", () => {
+  const hosts = [host("vm1", "10.0.0.1", "default/api"), host("vm2", "10.0.0.2", "default/api")];
+  const { state } = withTaskMembers({
+    ...{ epoch: 1, version: 1, hosts, allocations: [], discovered: [], secrets: [] },
+    ...{ tasks: [task(1)], resources: [{ document: rule(), revision: 1 }] },
+  });
+  const facts = new MeshFacts(state, { services: [], endpoints: new Map() }, "mesh.test");
+  const nobody = { workload: UNKNOWN, namespace: UNKNOWN, identity: UNKNOWN };
+  const told = { ...sample("api", "api"), service: UNKNOWN, destination: nobody };
+  expect(hosts.map(({ name }) => refusalOf(told, name, facts))).toEqual([
+    undefined,
+    "not_its_workload",
+  ]);
 });

@@ -1,7 +1,7 @@
 // Tasks that TaskWorkloads select. Agents know only Workloads, so each task becomes a Workload on its host. A platform never grants
 // an identity: an operator's TaskWorkload selects the task, and an operator's grant lets the host hold the account.
 import { createHash } from "node:crypto";
-import { type DiscoveredTask, taskKey } from "../../agent/api/discovered.ts";
+import { type DiscoveredTask, type TaskProcesses, taskKey } from "../../agent/api/discovered.ts";
 import {
   readServiceEntry,
   readTaskWorkload,
@@ -12,6 +12,7 @@ import {
 import type { ResourceDocument } from "../../agent/api/session.ts";
 import type { WorkloadSpec } from "../../agent/api/workload.ts";
 import type { Problem } from "../../agent/base/result.ts";
+import { PLACES_ANNOTATION, TASK_LABEL, taskName } from "../../agent/base/task-mark.ts";
 import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../../agent/policy/compile/books.ts";
 import { labelsHold } from "../../agent/policy/labels.ts";
 import { fairShares } from "../catalog/fair-shares.ts";
@@ -23,8 +24,6 @@ const WORKLOADS_PER_HOST_MAX = OUTBOUND_PORT_LAST - OUTBOUND_PORT_FIRST + 1;
 const TASKS_PER_RULE_MAX = 1_000;
 const TASKS_MAX = 10_000;
 const WARNINGS_PER_RULE_MAX = 10;
-/** 12 hex digits, so that a task's author cannot cheaply choose an id that gives another task's name. */
-const TAG_LENGTH = 12;
 
 export interface TaskMembers {
   /** With a Workload for each task that has an identity. */
@@ -127,7 +126,7 @@ class Members {
       this.workloads.push({ document, revision });
     };
     // This Workload has no hosts. It keeps the services declared while no task runs.
-    keep(workloadOf(rule, rule.metadata.name, {}, declarationOf(rule)));
+    keep(workloadOf(rule, { name: rule.metadata.name }, declarationOf(rule)));
     const room = Math.max(0, Math.min(TASKS_PER_RULE_MAX, TASKS_MAX - this.workloads.length));
     if (tasks.length > room) reasons.push(`selects ${tasks.length} tasks; only ${room} fit`);
     for (const task of tasks.slice(0, room)) {
@@ -146,7 +145,8 @@ class Members {
   ): ResourceDocument | undefined {
     const { serviceAccount, copyLabels = [] } = readTaskWorkload(rule);
     const hosts = this.#hostsAt.get(task.address) ?? [];
-    const name = taskName(rule, task);
+    const hash = createHash("sha256").update(taskKey(task)).digest("hex");
+    const name = taskName(rule.metadata.name, hash);
     const refusal = this.#names.has(`${rule.metadata.namespace}/${name}`)
       ? `a Workload is called ${name} already`
       : this.#refuse(rule, task, hosts);
@@ -162,14 +162,26 @@ class Members {
     const rival = holders.find((title) => title !== titleOf(rule));
     if (rival !== undefined) tell(`has no identity: its container belongs to ${rival}`);
     const isShared = holders.length > 0;
-    const { container, cgroups } = isShared ? { container: undefined, cgroups: [] } : task;
+    const { container, cgroups, morePlaces }: TaskProcesses = isShared ? { cgroups: [] } : task;
     const labels = Object.entries(task.labels).filter(([key]) => copyLabels.includes(key));
-    const workload = workloadOf(rule, name, Object.fromEntries(labels), {
-      hosts: [host.name],
-      serviceAccount,
-      process: container === undefined ? { cgroups: [...cgroups] } : { container },
-      services: servicesOf(rule, task, tell),
-    });
+    const own = {
+      labels: {
+        ...Object.fromEntries(labels),
+        ...rule.metadata.labels,
+        [TASK_LABEL]: rule.metadata.name,
+      },
+      ...(morePlaces && { annotations: { [PLACES_ANNOTATION]: JSON.stringify(morePlaces) } }),
+    };
+    const workload = workloadOf(
+      rule,
+      { name, ...own },
+      {
+        hosts: [host.name],
+        serviceAccount,
+        process: container === undefined ? { cgroups: [...cgroups] } : { container },
+        services: servicesOf(rule, task, tell),
+      },
+    );
     // A shared port would let the task's callers reach the other app past that app's policies.
     const shared = this.#portsOf(workload).find((port) => ports.has(port));
     if (shared === undefined) {
@@ -248,12 +260,6 @@ const processesOf = ({
   readonly container?: string | undefined;
 }): readonly string[] => (container === undefined ? cgroups : [`container ${container}`]);
 
-/** The rule's name and a tag that stays for the task's life. */
-function taskName({ metadata: { name } }: ResourceDocument, task: DiscoveredTask): string {
-  const tag = createHash("sha256").update(taskKey(task)).digest("hex").slice(0, TAG_LENGTH);
-  return `${name.slice(0, 62 - TAG_LENGTH)}-${tag}`;
-}
-
 function declarationOf(rule: ResourceDocument): WorkloadSpec {
   const { serviceAccount, services = [] } = readTaskWorkload(rule);
   return {
@@ -285,14 +291,13 @@ function servicesOf(
 }
 
 const workloadOf = (
-  { metadata: { namespace, labels, creationTimestamp } }: ResourceDocument,
-  name: string,
-  copied: DiscoveredTask["labels"],
+  { metadata: { namespace, labels = {}, creationTimestamp } }: ResourceDocument,
+  own: Pick<ResourceDocument["metadata"], "name" | "labels" | "annotations">,
   spec: WorkloadSpec,
 ): ResourceDocument => ({
   ...typeOf("Workload"),
   metadata: {
-    ...{ name, namespace, labels: { ...copied, ...labels } },
+    ...{ namespace, labels, ...own },
     ...(creationTimestamp === undefined ? {} : { creationTimestamp }),
   },
   spec,

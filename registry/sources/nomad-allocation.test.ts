@@ -1,4 +1,4 @@
-// What the real Nomad of test/e2e/nomad.test.ts cannot run there: Docker, and the states between.
+// What the real Nomad of test/e2e/ cannot show: later versions, and the states between.
 import { expect, test } from "bun:test";
 import { allocationDetail, allocationStubs, foundAllocation } from "./nomad-allocation.ts";
 
@@ -43,6 +43,24 @@ test("a Docker task is known by its container's name", () => {
     { Name: "t", Driver: "docker", Config: { ports: ["http"] } },
   ];
   expect(found({}, { Tasks }).task).toMatchObject({ cgroups: [], container: `t-${ID}` });
+});
+
+test("every task of an allocation has a place, whatever its driver and network", () => {
+  const Tasks = [
+    { Name: "migrate", Driver: "docker", Lifecycle: {} },
+    { Name: "t", Driver: "docker" },
+    { Name: "logs", Driver: "exec" },
+  ];
+  expect(found({}, { Tasks }).task.morePlaces).toEqual({
+    containers: [`migrate-${ID}`],
+    cgroups: [`nomad/${ID}.logs`, ...found({}, { Tasks: Tasks.slice(2) }).task.cgroups],
+  });
+  const Networks = [{ Mode: "bridge" }];
+  expect(found({}, { Tasks, Networks }).task.morePlaces).toEqual({
+    containers: [`nomad_init_${ID}`, `migrate-${ID}`, `t-${ID}`],
+    cgroups: [`nomad/${ID}.logs`],
+  });
+  expect(found({}, { Networks }).task.morePlaces?.networkNamespace).toBe(ID);
 });
 
 test("an allocation that stops, restarts or is disconnected gets no calls, and checks outweigh a deployment's verdict", () => {

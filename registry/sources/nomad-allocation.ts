@@ -1,7 +1,9 @@
 // The fields that we read of Nomad's HTTP API, and one allocation in the mesh's terms. Pure.
 // https://developer.hashicorp.com/nomad/api-docs/allocations
 import * as z from "zod";
+import type { TaskProcesses } from "../../agent/api/discovered.ts";
 import { CGROUPS_MAX, isCgroupPath } from "../../agent/base/cgroup-path.ts";
+import { isContainerName } from "../../agent/base/containers-line.ts";
 import { addressForOthers } from "../catalog/addresses.ts";
 import type { Task } from "./source.ts";
 import {
@@ -175,29 +177,42 @@ function isReady(stub: Stub, found: Group | undefined, isHealthy: boolean | unde
   return isRunning && !isStarting && (isHealthy ?? stub.DeploymentStatus?.Healthy !== false);
 }
 
-/** With cgroups v2 a task runs in ROOT/ALLOC.TASK.scope; since Nomad 1.7 below ROOT/share.slice or ROOT/reserve.slice. The Docker driver
- *  names its container TASK-ALLOC. */
-function processOf(
-  id: string,
-  found: Group | undefined,
-  cgroupRoot: string,
-): Pick<Task, "cgroups" | "container"> {
-  const tasks = found?.Tasks ?? [];
+/** Where the allocation's tasks can run. The agent uses those places that exist. */
+function processOf(id: string, found: Group | undefined, cgroupRoot: string): TaskProcesses {
+  const tasks = (found?.Tasks ?? []).filter(({ Name }) => !Name.includes("/"));
   const isOnHost = (found?.Networks[0]?.Mode || "host") === "host";
-  const containers = tasks.filter(
-    ({ Driver, Config, Lifecycle }) =>
-      Driver === "docker" && Config?.network_mode !== "host" && !Lifecycle,
+  const inContainers = tasks.filter(({ Driver }) => Driver === "docker" || Driver === "podman");
+  const nameOf = ({ Name }: { readonly Name: string }): string => `${Name}-${id}`;
+  // Docker's driver keeps a group's own network in a pause container. The other drivers keep it in /run/netns.
+  const hasPause = !isOnHost && tasks.some(({ Driver }) => Driver === "docker");
+  const containers = [...(hasPause ? [`nomad_init_${id}`] : []), ...inContainers.map(nameOf)]
+    .filter(isContainerName)
+    .slice(0, CGROUPS_MAX);
+  // Older agents take one container, and only if Docker gave it an address.
+  const bridged = inContainers.filter(
+    (task) => isOnHost && task.Config?.network_mode !== "host" && !task.Lifecycle,
   );
-  const main = containers.find(({ Config }) => Config?.ports !== undefined) ?? containers[0];
-  const container = `${main?.Name}-${id}`;
-  if (isOnHost && main !== undefined && /^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,127}$/.test(container))
-    return { cgroups: [], container };
-  const cgroups = tasks
-    .filter(({ Name }) => !Name.includes("/"))
-    .flatMap(({ Name }) =>
-      ["", "share.slice/", "reserve.slice/"].map(
-        (part) => `${cgroupRoot}/${part}${id}.${Name}.scope`,
-      ),
-    );
-  return { cgroups: cgroups.filter(isCgroupPath).slice(0, CGROUPS_MAX) };
+  const main = bridged.find(({ Config }) => Config?.ports !== undefined) ?? bridged[0];
+  const container = containers.find((name) => main !== undefined && name === nameOf(main));
+  const paths = (of: typeof tasks, ...patterns: readonly string[]): string[] =>
+    of
+      .flatMap(({ Name }) => patterns.map((one) => one.replace("*", () => `${id}.${Name}`)))
+      .filter(isCgroupPath)
+      .slice(0, CGROUPS_MAX);
+  // Nomad 1.7 added the partitions of version 2, and gave the cgroups of version 1 names. Before, these were random.
+  const ofVersion2 = ["", "share.slice/", "reserve.slice/"].map(
+    (part) => `${cgroupRoot}/${part}*.scope`,
+  );
+  const ofVersion1 = `${cgroupRoot.replace(/\.slice$/, "")}/*`;
+  const plain = tasks.filter((task) => !inContainers.includes(task));
+  return {
+    ...(container === undefined
+      ? { cgroups: paths(tasks, ...ofVersion2) }
+      : { cgroups: [], container }),
+    morePlaces: {
+      cgroups: paths(plain, ofVersion1, ...(container === undefined ? [] : ofVersion2)),
+      containers: containers.filter((name) => name !== container),
+      ...(isOnHost || hasPause ? {} : { networkNamespace: id }),
+    },
+  };
 }

@@ -9,6 +9,7 @@ import { containerOf, type TestTask } from "../support/mesos-messages.ts";
 import { type Member, Mesh } from "./mesh.ts";
 import {
   asClient,
+  CONTAINERS,
   describeInFull,
   onlyCallers,
   ServerFiles,
@@ -22,6 +23,18 @@ setDefaultTimeout(180_000);
 const suite = await describeInFull("Mesos");
 const ROOT = `ironmesh-test-${process.pid}`;
 const V2 = "/sys/fs/cgroup";
+/** Every task of this network gets the same address. */
+const CNI_ADDRESS = "10.79.9.2";
+const CNI_NETWORK = {
+  ...{
+    cniVersion: "0.4.0",
+    name: "tasks",
+    type: "bridge",
+    bridge: "mesos0",
+    isDefaultGateway: true,
+  },
+  ipam: { type: "static", addresses: [{ address: `${CNI_ADDRESS}/24`, gateway: "10.79.9.1" }] },
+};
 const rule = (name: string): string => `
 ---
 apiVersion: ironmesh.dev/v1
@@ -39,11 +52,13 @@ suite("Mesos tasks", () => {
   let files: ServerFiles;
   let mesh: Mesh;
   let v1 = "";
+  let freezer = "";
 
   beforeAll(async () => {
     files = new ServerFiles();
     v1 = `${files.directory}/net_cls`;
-    mkdirSync(v1);
+    freezer = `${files.directory}/freezer`;
+    for (const directory of [v1, freezer]) mkdirSync(directory);
     const socket = `${files.directory}/master.sock`;
     await master.listen(socket);
     Object.assign(master, { agents: [ADDRESS.a, ADDRESS.b], principals: ["marathon", "intruder"] });
@@ -61,14 +76,16 @@ suite("Mesos tasks", () => {
       ["--sources", sources],
     ] as const;
     mesh = await Mesh.up(...words, undefined, async (hosts) => {
-      hosts.mountCgroups = `mount -t cgroup2 none ${V2}; mount -t cgroup -o net_cls,net_prio none ${v1}`;
+      hosts.mountCgroups = `mount -t cgroup2 none ${V2}; mount -t cgroup -o net_cls,net_prio none ${v1}; mount -t cgroup -o freezer none ${freezer}`;
       hosts.spawn("c", ["node", "-e", relay], { uid: 0, log: "relay" });
     });
   });
 
   afterAll(async () => {
     for (const id of running.keys()) await end(id);
-    await mesh?.hosts.run("c", ["rmdir", `${V2}/${ROOT}`, `${v1}/${ROOT}`], { uid: 0 });
+    await mesh?.hosts.run("c", ["rmdir", `${V2}/${ROOT}`, `${v1}/${ROOT}`, `${freezer}/${ROOT}`], {
+      uid: 0,
+    });
     await mesh?.down();
     master.close();
     files.remove();
@@ -121,6 +138,9 @@ suite("Mesos tasks", () => {
       .stdout;
   }
 
+  const plainCall = (port: number) =>
+    mesh.hosts.run("c", ["curl", "-sm5", `${ADDRESS.b}:${port}`], { uid: UID.outside });
+
   test("are plaintext endpoints under their discovery name, with no resource at all", async () => {
     launch("api.1", "b", 31_001);
     await untilText("200 api.1 called by undefined", () => asClient(mesh, "http://api-prod/"));
@@ -146,9 +166,7 @@ suite("Mesos tasks", () => {
     await untilText("403", () => asClient(mesh, "http://api/"));
     // As the executor's health check does.
     expect(await callFrom("front.1", "127.0.0.1:31002")).toBe("200 front.1 called by front");
-    const plain = await mesh.hosts.run("c", ["curl", "-sm5", `${ADDRESS.b}:31001`], {
-      uid: UID.outside,
-    });
+    const plain = await plainCall(31_001);
     expect([plain.stdout, plain.code === 0]).toEqual(["", false]);
   });
 
@@ -174,6 +192,99 @@ suite("Mesos tasks", () => {
     );
     expect(await callFrom("front.1", "api")).toBe("200 api.1 called by front");
     await end("front.3");
+  });
+
+  test("are guarded from their first moment if the agent heard of them while they were staged", async () => {
+    const task = { id: "api.5", name: "api.prod", agent: ADDRESS.b, ports: [{ number: 31_008 }] };
+    master.put({ ...task, state: "TASK_STAGING" });
+    await untilText("31008", async () => (await mesh.redirect("b", "plan")).stdout);
+    await untilText(
+      "as planned",
+      async () => (await mesh.redirect("b", "status", "--redirect", "nft")).stdout,
+    );
+    launch("api.5", "b", 31_008, { isSilent: true });
+    await untilText("403", () => callFrom("api.5", "api"));
+    expect((await plainCall(31_008)).stdout).toBe("");
+    await end("api.5");
+  });
+
+  test("are open until the agent hears of them, which then resets their plaintext connections", async () => {
+    const task = launch("api.6", "b", 31_009, { isSilent: true });
+    await untilText("api.6 called by undefined", async () => (await plainCall(31_009)).stdout);
+    const hold = `const socket = require("net").connect(31009, "${ADDRESS.b}", () => console.log("open"));
+      socket.on("error", ({ code }) => console.log(code)).write("GET / HTTP/1.1\\r\\n");`;
+    mesh.hosts.spawn("c", ["node", "-e", hold], { uid: UID.outside, log: "early" });
+    await untilText("open", async () => mesh.log("early"));
+    master.put(task);
+    await untilText("ECONNRESET", async () => mesh.log("early"));
+    expect((await plainCall(31_009)).stdout).toBe("");
+    await end("api.6");
+  });
+
+  test("count under their TaskWorkload's name, so a new task adds no series", async () => {
+    const requests = (host: Member, ...labels: string[]) =>
+      mesh.metric(host, "istio_requests_total", ...labels);
+    for (const host of ["a", "b"] as const) {
+      expect(
+        await requests(host, 'source_workload="front"', 'destination_workload="api"'),
+      ).toBeGreaterThan(0);
+      expect(
+        (await requests(host, '_workload="api-')) + (await requests(host, '_workload="front-')),
+      ).toBe(0);
+    }
+    expect(await callFrom("front.1", "api")).toContain("called by front");
+    // The server accepts the hosts' reports under these names.
+    const edges = () => mesh.meshctl("edges", "--workloads");
+    await untilText(
+      "true",
+      async () => `${/^\S*front\S* +\S*api\b/m.test(await edges())} ${await edges()}`,
+    );
+  });
+
+  test("in a CNI network call as their identity, which does not pass on with their address", async () => {
+    const { vip4 } = await mesh.vipOf("api");
+    const inCni = async (id: string, more: object = {}) => {
+      const task = { id, name: "front.prod", agent: ADDRESS.a, ...more };
+      const cgroup = `${freezer}/${ROOT}/${containerOf(id)}`;
+      const script = `mkdir -p ${cgroup}; echo $$ > ${cgroup}/cgroup.procs; exec unshare -n env NAME=${id} PORT=80 node -e "$0"`;
+      const child = mesh.hosts.spawn("a", ["sh", "-ec", script, `${TASK_APP}; console.log("up")`], {
+        uid: 0,
+        log: id,
+      });
+      running.set(id, { task, child, cgroup });
+      await untilText("up", async () => mesh.log(id));
+      const env = {
+        CNI_COMMAND: "ADD",
+        CNI_CONTAINERID: id,
+        CNI_IFNAME: "eth0",
+        CNI_NETNS: `/proc/${child.pid}/ns/net`,
+        CNI_PATH: `${CONTAINERS}/usr/lib/cni`,
+      };
+      const added = await mesh.hosts.run("a", [`${env.CNI_PATH}/bridge`], {
+        uid: 0,
+        env,
+        input: JSON.stringify(CNI_NETWORK),
+      });
+      expect(added.stdout).toContain(CNI_ADDRESS);
+      master.put(task);
+    };
+    const call = async () =>
+      (
+        await mesh.hosts.run("a", ["curl", "-sS", "-m", "10", `${CNI_ADDRESS}/call/${vip4}`], {
+          uid: UID.agent,
+        })
+      ).stdout;
+    await inCni("front.5");
+    await untilText("200 api.1 called by front", call);
+    master.isFrozen = true;
+    const ended = master.tasks.get("front.5") as TestTask;
+    master.tasks.delete("front.5");
+    await end("front.5");
+    await inCni("front.6", { principal: "intruder" });
+    await untilText("403", call);
+    master.isFrozen = false;
+    master.put({ ...ended, state: "TASK_KILLED" });
+    await end("front.6");
   });
 
   test("are replaced by tasks in cgroups of version 1, which have their identity by net_cls", async () => {

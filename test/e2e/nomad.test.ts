@@ -9,6 +9,7 @@ import { Mesh } from "./mesh.ts";
 import {
   asClient,
   describeInFull,
+  nomadRule,
   onlyCallers,
   PLATFORMS,
   ServerFiles,
@@ -36,16 +37,6 @@ consul { auto_advertise = false server_auto_join = false client_auto_join = fals
 plugin "raw_exec" { config { enabled = true } }`;
 /** As docs/platforms.md has it. */
 const POLICY = 'namespace "default" { capabilities = ["read-job"] }\nnode { policy = "read" }';
-const rule = (name: string): string => `
----
-apiVersion: ironmesh.dev/v1
-kind: TaskWorkload
-metadata: { name: ${name}, labels: { app: ${name} } }
-spec:
-  source: nomad
-  nomad: { namespace: default, job: ${name} }
-  serviceAccount: ${name}
-  services: [{ name: ${name}, ports: [{ port: 80, protocol: HTTP, taskPort: http }] }]`;
 
 /** Nomad's client checks as its host. */
 const CHECKS = `---
@@ -149,8 +140,8 @@ suite("Nomad allocations", () => {
   test("call and are called over mTLS, each as the identity of its cgroup", async () => {
     await mesh.meshctl("grant", "add", "b", "default/api", "default/front");
     await mesh.apply(
-      rule("api") +
-        rule("front") +
+      nomadRule("api") +
+        nomadRule("front") +
         onlyCallers("api", "front") +
         onlyCallers("front", "client") +
         CHECKS,
@@ -179,7 +170,7 @@ suite("Nomad allocations", () => {
     await mesh.kill("server");
     mesh.startServer();
     await untilText("STARTING", () => mesh.meshctl("status"));
-    await mesh.apply(rule("later")); // a new version, made from the stored state
+    await mesh.apply(nomadRule("later")); // a new version, made from the stored state
     expect(await asClient(mesh, "http://front/call/api")).toBe("200 200 api called by front");
     nomad.kill("SIGCONT");
     await untilText("following", () => mesh.meshctl("status"));

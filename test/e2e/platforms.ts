@@ -2,6 +2,7 @@
 import { describe } from "bun:test";
 import { chmodSync, chownSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
+import { resolve } from "node:path";
 import type { MeshStatus, SourceStatus } from "../../agent/api/operator-api.ts";
 import { canRun, eventually } from "../support/hosts.ts";
 import type { Mesh } from "./mesh.ts";
@@ -9,6 +10,8 @@ import { UID } from "./ports.ts";
 
 /** The directory of `.ci/platforms`; undefined: not the full tier. */
 export const PLATFORMS = process.env["IRONMESH_PLATFORMS"];
+/** Where `.ci/containers` unpacks Docker and the CNI plugins. */
+export const CONTAINERS = resolve(".cache/containers");
 
 /** `describe` in the full tier. The fast tier registers nothing, because CI counts skipped tests as failed. */
 export const describeInFull = async (
@@ -31,6 +34,18 @@ http.createServer(({ url, headers }, response) => {
     answer.pipe(response);
   }).on("error", (error) => response.end(error.code));
 }).listen(Number(PORT), "0.0.0.0");`;
+
+/** The job of that name has that account and service. */
+export const nomadRule = (name: string): string => `
+---
+apiVersion: ironmesh.dev/v1
+kind: TaskWorkload
+metadata: { name: ${name}, labels: { app: ${name} } }
+spec:
+  source: nomad
+  nomad: { namespace: default, job: ${name} }
+  serviceAccount: ${name}
+  services: [{ name: ${name}, ports: [{ port: 80, protocol: HTTP, taskPort: http }] }]`;
 
 /** STRICT for the workloads with that `app` label, and only these accounts may call them. */
 export const onlyCallers = (app: string, ...accounts: readonly string[]): string => `

@@ -7,6 +7,7 @@ import type { Owner } from "./input.ts";
 export interface CgroupMounts {
   readonly unified: string | undefined;
   readonly netCls: string | undefined;
+  readonly freezer?: string | undefined;
 }
 
 /** `path`: below the root of the hierarchy. Undefined: the cgroup does not exist, or no rule can match it. */
@@ -26,9 +27,14 @@ export function readCgroup(
 /** Source: proc_pid_mountinfo(5). */
 export function cgroupMounts(): CgroupMounts {
   const mounts = readFileSync("/proc/self/mountinfo", "utf8");
+  const ofVersion1 = (controller: string): string | undefined =>
+    new RegExp(`^\\S+ \\S+ \\S+ / (\\S+) .* - cgroup \\S+ \\S*\\b${controller}\\b`, "m").exec(
+      mounts,
+    )?.[1];
   return {
     unified: /^\S+ \S+ \S+ \/ (\S+) .* - cgroup2 /m.exec(mounts)?.[1],
-    netCls: /^\S+ \S+ \S+ \/ (\S+) .* - cgroup \S+ \S*\bnet_cls\b/m.exec(mounts)?.[1],
+    netCls: ofVersion1("net_cls"),
+    freezer: ofVersion1("freezer"),
   };
 }
 

@@ -4,6 +4,7 @@ import { saysUdp } from "../../api/port-protocol.ts";
 import type { ServiceEntrySpec } from "../../api/service-entry.ts";
 import { spiffeIdOf } from "../../api/spiffe.ts";
 import type { WorkloadSpec } from "../../api/workload.ts";
+import { readTaskPlaces } from "../../base/task-mark.ts";
 import type { Authorization } from "../authorization-rules.ts";
 import { asksServerName } from "../authorize.ts";
 import { asksUser } from "../clauses.ts";
@@ -106,6 +107,7 @@ export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
       serviceAccount: spec.serviceAccount,
       labels,
       selector,
+      ...taskOf(workload),
       outboundPort,
       ports,
       authorization,
@@ -121,6 +123,11 @@ export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
 /** Several workloads may have no process: gateways, and tasks that have not started. */
 const isEmpty = (selector: ProcessSelector): boolean =>
   selector.is === "agent" || (selector.is === "cgroups" && selector.cgroups.length === 0);
+
+function taskOf(workload: Workload): Pick<LocalWorkload, "task"> {
+  const task = readTaskPlaces(workload);
+  return task === undefined ? {} : { task };
+}
 
 const probeOf = ({ probe }: WorkloadSpec): Pick<LocalWorkload, "probe"> =>
   probe === undefined ? {} : { probe };

@@ -14,14 +14,32 @@ export function checkWorkloads(facts: Facts): readonly Finding[] {
   const missing = (agentOf(facts)?.status.redirect.missing ?? []).map((text) =>
     warning(
       "missing",
-      `${text}: nobody is it until there is; the agent looks every 2 s`,
+      `${text}: no process has its identity until then; the agent looks every second`,
       "make it (useradd -r USER; systemctl enable --now SLICE; docker start CONTAINER), or correct the Workload's `process`",
     ),
   );
   const conflicts = (agentOf(facts)?.status.redirect.conflicts ?? []).map((text) =>
     error("conflict", text, "correct the Workload's `process` or port; all others hold"),
   );
-  return [...missing, ...conflicts, ...listeners(facts)];
+  return [...missing, ...conflicts, ...neighbours(facts), ...listeners(facts)];
+}
+
+const isBridged = ({ namespace, name }: LocalWorkload, facts: Facts): boolean =>
+  agentOf(facts)?.status.redirect.bridged?.includes(`${namespace}/${name}`) === true;
+
+/** The agent guards the host's ports, not those of a container's own address. */
+function neighbours(facts: Facts): readonly Finding[] {
+  const exposed = (agentOf(facts)?.snapshot?.workloads ?? [])
+    .filter((workload) => workload.ports.length > 0 && isBridged(workload, facts))
+    .map(({ namespace, name }) => `${namespace}/${name}`);
+  if (exposed.length === 0) return [];
+  return [
+    warning(
+      "bridge",
+      `programs of this host and tasks on the same bridge can call the own addresses of ${exposed.join(", ")}, past all policies`,
+      "give tasks that do not trust each other separate networks: docs/platforms.md",
+    ),
+  ];
 }
 
 function listeners(facts: Facts): readonly Finding[] {
@@ -54,7 +72,8 @@ function judge(
     ({ protocol, port }) => protocol === transport && port === appPort,
   );
   // A container runtime may publish a port by nat alone.
-  if (here.length === 0 && isPublished === true && areContainers(workload.selector)) return [];
+  const hasNetwork = areContainers(workload.selector) || isBridged(workload, facts);
+  if (here.length === 0 && isPublished === true && hasNetwork) return [];
   if (here.length === 0)
     return [
       warning(

@@ -1,0 +1,65 @@
+// How the config server marks the Workload that it makes for a task (registry/push/task-members.ts). The marks are metadata, which
+// older agents ignore: they identify the task by `spec.process` alone. See docs/decisions/0082-task-identities.md.
+import { CGROUPS_MAX, isCgroupPath } from "./cgroup-path.ts";
+import { isContainerName } from "./containers-line.ts";
+
+type Texts = { readonly [name: string]: string };
+
+/** Its value is the name of the TaskWorkload. */
+export const TASK_LABEL = "ironmesh.dev/task-workload";
+/** Its value is TaskPlaces, as JSON. */
+export const PLACES_ANNOTATION = "ironmesh.dev/task-places";
+/** 12 hex digits, so that a task's author cannot cheaply choose an id that gives another task's name. */
+const TAG_LENGTH = 12;
+
+/** Where a task's processes can be, in addition to what `spec.process` names. */
+export interface TaskPlaces {
+  readonly cgroups?: readonly string[];
+  /** Names in Docker or podman. */
+  readonly containers?: readonly string[];
+  /** A file in /run/netns. */
+  readonly networkNamespace?: string;
+}
+
+/** `hash`: hex digits that stay the same for the task's life. */
+export const taskName = (taskWorkload: string, hash: string): string =>
+  `${taskWorkload.slice(0, 62 - TAG_LENGTH)}-${hash.slice(0, TAG_LENGTH)}`;
+
+/** Undefined: the Workload is not a task's. The label alone does not count, because a namespace's writers can edit labels. */
+export function taskWorkloadOf(workload: string, labels: Texts): string | undefined {
+  const named = labels[TASK_LABEL];
+  if (named === undefined) return undefined;
+  const tag = workload.slice(-TAG_LENGTH);
+  return /^[0-9a-f]+$/.test(tag) && workload === taskName(named, tag) ? named : undefined;
+}
+
+/** Undefined: the Workload is not a task's. Invalid entries are dropped, so they give no process an identity. */
+export function readTaskPlaces(workload: {
+  readonly name: string;
+  readonly labels: Texts;
+  readonly annotations?: Texts | undefined;
+}): TaskPlaces | undefined {
+  if (taskWorkloadOf(workload.name, workload.labels) === undefined) return undefined;
+  const given = mappingOf(workload.annotations?.[PLACES_ANNOTATION] ?? "{}");
+  // These names have no slash, and do not begin with a dot.
+  const [networkNamespace] = validOf([given["networkNamespace"]], isContainerName);
+  return {
+    cgroups: validOf(given["cgroups"], isCgroupPath),
+    containers: validOf(given["containers"], isContainerName),
+    ...(networkNamespace === undefined ? {} : { networkNamespace }),
+  };
+}
+
+function mappingOf(json: string): { readonly [name: string]: unknown } {
+  try {
+    const value: unknown = JSON.parse(json);
+    return typeof value === "object" ? { ...value } : {};
+  } catch {
+    return {}; // names no place
+  }
+}
+
+const validOf = (list: unknown, isValid: (text: string) => boolean): string[] =>
+  (Array.isArray(list) ? list : [])
+    .filter((one): one is string => typeof one === "string" && isValid(one))
+    .slice(0, CGROUPS_MAX);

@@ -1,0 +1,55 @@
+// The kernel's part is in test/e2e/mesos.test.ts and test/e2e/nomad-networks.test.ts.
+import { expect, test } from "bun:test";
+import { VirtualClock } from "../../test/support/virtual-clock.ts";
+import type { OwnNetwork } from "../os/network-namespaces.ts";
+import type { ContainerNames } from "../policy/container-networks.ts";
+import { LOOKS_FOR_TASK_MAX, TaskNetworks } from "./task-networks.ts";
+
+/** One task for each entry of `kernel`, which the test changes later. */
+function follow(kernel: OwnNetwork[]) {
+  const clock = new VirtualClock();
+  const told: ContainerNames[] = [];
+  const networks = new TaskNetworks({
+    ...{ timers: clock, read: () => kernel, cgroupOfContainer: () => undefined },
+    tell: (names) => told.push(names),
+  });
+  networks.follow({
+    workloads: kernel.map((_, i) => ({
+      ...{ name: `w${i}`, namespace: "shop", identity: "", serviceAccount: "", labels: {} },
+      ...{ outboundPort: 15_101 + i, ports: [], authorization: { deny: [], allow: [] } },
+      ...{ selector: { is: "cgroups", cgroups: [`mesos/${i}`] } as const, task: {} },
+    })),
+  });
+  return { clock, networks, last: () => told.at(-1) };
+}
+const at = (...addresses: string[]): OwnNetwork => ({ is: "bridged", addresses });
+
+test("calls of unknown addresses wait only while a task is about to start", () => {
+  const kernel: OwnNetwork[] = [{ is: "absent" }];
+  const { clock, last } = follow(kernel);
+  expect(last()?.isLive ?? true).toBe(true);
+  kernel[0] = at("10.1.0.2");
+  clock.pass(1_000);
+  expect(last()).toEqual({ containers: [["shop/w0", "10.1.0.2"]], isLive: false });
+  kernel[0] = { is: "absent" };
+  clock.pass(1_000);
+  expect(last()).toEqual({ containers: [], isLive: true });
+  for (let i = 0; i < LOOKS_FOR_TASK_MAX; i++) clock.pass(1_000);
+  expect(last()?.isLive).toBe(false);
+});
+
+test("a shared address gives no identity, and every task without one is named", () => {
+  const { networks, last } = follow([
+    at("10.1.0.2", "fd01::2"),
+    at("10.1.0.2"),
+    { is: "routed" },
+    at(),
+  ]);
+  expect(last()?.containers).toEqual([["shop/w0", "fd01::2"]]);
+  expect(networks.conflicts).toEqual([
+    expect.stringContaining("shop/w0: shop/w1 has its address 10.1.0.2"),
+    expect.stringContaining("shop/w1: shop/w0 has its address 10.1.0.2"),
+    expect.stringContaining("shop/w2: its network has no bridge"),
+    expect.stringContaining("shop/w3: the kernel shows no address"),
+  ]);
+});

@@ -1,0 +1,117 @@
+// Gives the data threads the addresses of tasks on container bridges, together with the names from Docker and podman. No runtime knows an
+// address that CNI assigned, so the kernel is asked (os/network-namespaces.ts). An address leaves with its veth, whatever the server says.
+import type { Timer, Timers } from "../base/clock.ts";
+import type { NetworkOwner, OwnNetwork } from "../os/network-namespaces.ts";
+import type { ContainerNames } from "../policy/container-networks.ts";
+import { cgroupsOf, containersOf, mayHaveNetwork } from "../policy/process-places.ts";
+import type { LocalWorkload, Snapshot } from "../policy/snapshot.ts";
+
+/** Shorter than the time for which a call from an unknown address waits (proxy/container-callers.ts). */
+const LOOK_EVERY_MS = 1_000;
+/** After this many looks, calls stop waiting for a task that does not start. */
+export const LOOKS_FOR_TASK_MAX = 600;
+
+export interface TaskNetworksDeps {
+  readonly timers: Timers;
+  read(owners: readonly NetworkOwner[]): readonly OwnNetwork[];
+  /** Undefined: the container has an address from its runtime, or does not run. */
+  cgroupOfContainer(name: string): string | undefined;
+  /** To the data threads. */
+  tell(names: ContainerNames): void;
+}
+
+export class TaskNetworks {
+  readonly #deps: TaskNetworksDeps;
+  #workloads: readonly LocalWorkload[] = [];
+  #ofRuntimes: ContainerNames = { containers: [], isLive: true };
+  /** Of workloads without a process: how often each was looked for. */
+  #absent: ReadonlyMap<string, number> = new Map();
+  #told = JSON.stringify(this.#ofRuntimes);
+  #timer: Timer | undefined;
+  #isStopped = false;
+  /** Workloads, as `NAMESPACE/NAME`, that the kernel shows on a bridge. */
+  bridged: readonly string[] = [];
+  /** Workloads that run and cannot call as their identity, a sentence each. */
+  conflicts: readonly string[] = [];
+
+  constructor(deps: TaskNetworksDeps) {
+    this.#deps = deps;
+  }
+
+  follow({ workloads }: Pick<Snapshot, "workloads">): void {
+    this.#workloads = workloads.filter(mayHaveNetwork);
+    this.look();
+  }
+
+  hear(ofRuntimes: ContainerNames): void {
+    this.#ofRuntimes = ofRuntimes;
+    this.look();
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+    this.#timer?.cancel();
+  }
+
+  /** Also call it when the host's links change. */
+  look(): void {
+    if (this.#isStopped) return;
+    this.#timer?.cancel();
+    const owners = this.#workloads.flatMap((workload) => this.#ownerOf(workload) ?? []);
+    const networks = owners.length === 0 ? [] : this.#deps.read(owners);
+    const found = owners.flatMap(({ name }, i) => (networks[i] ? { name, ...networks[i] } : []));
+    const { claims, conflicts } = claimsOf(found);
+    this.conflicts = conflicts;
+    this.bridged = found.flatMap(({ name, is }) => (is === "bridged" ? name : []));
+    const absent = found.flatMap(({ name, is }) => (is === "absent" ? name : []));
+    this.#absent = new Map(absent.map((name) => [name, (this.#absent.get(name) ?? 0) + 1]));
+    const isAwaited = [...this.#absent.values()].some((looks) => looks <= LOOKS_FOR_TASK_MAX);
+    const asksRuntimes = this.#workloads.some((workload) => containersOf(workload).length > 0);
+    const names = {
+      containers: [...this.#ofRuntimes.containers, ...claims],
+      isLive:
+        isAwaited || this.#workloads.length === 0 || (asksRuntimes && this.#ofRuntimes.isLive),
+    };
+    const text = JSON.stringify(names);
+    if (text !== this.#told) this.#deps.tell(names);
+    this.#told = text;
+    if (owners.length > 0) this.#timer = this.#deps.timers.after(LOOK_EVERY_MS, () => this.look());
+  }
+
+  /** Undefined: only a runtime can know its address. */
+  #ownerOf(workload: LocalWorkload): (NetworkOwner & { readonly name: string }) | undefined {
+    const { namespace, name, selector, task } = workload;
+    const cgroups = [
+      ...cgroupsOf(workload),
+      ...containersOf(workload).flatMap((one) => this.#deps.cgroupOfContainer(one) ?? []),
+    ];
+    if (cgroups.length === 0 && selector.is === "container") return undefined;
+    return { name: `${namespace}/${name}`, cgroups, networkNamespace: task?.networkNamespace };
+  }
+}
+
+/** An address that two workloads share goes to neither: its packets do not show which of them calls. */
+function claimsOf(found: readonly (OwnNetwork & { readonly name: string })[]) {
+  const all = found.flatMap((one) =>
+    one.is === "bridged" ? one.addresses.map((address) => [one.name, address] as const) : [],
+  );
+  const byAddress = Map.groupBy(all, ([, address]) => address);
+  const rivalOf = ([name, address]: (typeof all)[number]): string | undefined =>
+    byAddress.get(address)?.find(([other]) => other !== name)?.[0];
+  const conflicts = [
+    ...all.flatMap((claim) => {
+      const rival = rivalOf(claim);
+      return rival === undefined
+        ? []
+        : `workload ${claim[0]}: ${rival} has its address ${claim[1]} too, so neither calls as its identity`;
+    }),
+    ...found.flatMap((one) => {
+      if (one.is === "routed")
+        return `workload ${one.name}: its network has no bridge, so it calls in plaintext and without an identity`;
+      return one.is === "bridged" && one.addresses.length === 0
+        ? `workload ${one.name}: the kernel shows no address of its network (needs Linux 4.20), so it calls as its host`
+        : [];
+    }),
+  ];
+  return { claims: all.filter((claim) => rivalOf(claim) === undefined), conflicts };
+}
