@@ -258,7 +258,10 @@ test("apply names the host and the field that its agent cannot enforce; --force 
 test("apply --wait returns when the connected agents run it, and fails when one refuses", async () => {
   const agent = await joinedAgent("vm-1");
 
-  const strict = join(examples, "strict-mtls.yaml");
+  // In the root namespace, so that it concerns this host.
+  const strict = join(directory, "everywhere.yaml");
+  const example = readFileSync(join(examples, "strict-mtls.yaml"), "utf8");
+  writeFileSync(strict, example.replace("name: default", "name: all\n  namespace: istio-system"));
   const applying = meshctl("apply", "-f", strict, "--wait", "10s");
   const { manifest } = await agent.manifest();
   agent.say({ type: "ack", epoch: manifest.epoch, version: manifest.version });

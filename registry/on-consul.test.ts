@@ -87,7 +87,13 @@ const workload = (name: string) => ({
   apiVersion: "ironmesh.dev/v1",
   kind: "Workload",
   metadata: { name, namespace: "default", labels: { app: name } },
-  spec: { hosts: ["vm-1"], serviceAccount: "reviews", process: { user: name } },
+  spec: {
+    hosts: ["vm-1"],
+    serviceAccount: "reviews",
+    process: { user: name },
+    // A service concerns every host.
+    services: [{ name, ports: [{ port: 80, protocol: "HTTP" }] }],
+  },
 });
 
 /** Answers every version until one is at least this. */

@@ -37,7 +37,7 @@ import { Sessions } from "./http/sessions.ts";
 import { LoginBook } from "./people/login-book.ts";
 import { Logins } from "./people/logins.ts";
 import { AbsentHosts } from "./push/absent-hosts.ts";
-import type { ManifestSigner } from "./push/agent-session.ts";
+import type { ManifestSigner } from "./push/batch-signer.ts";
 import { EdgeHistory } from "./push/edge-history.ts";
 import { HostAddresses } from "./push/host-addresses.ts";
 import { Hub } from "./push/hub.ts";
@@ -145,7 +145,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       outboundPolicy: config.outboundPolicy ?? "allow_any",
     };
     const catalog = new EmbeddedCatalog();
-    const mesh = new Mesh({ settings }, { store, catalog, hub, clock, log });
+    const mesh = new Mesh({ settings }, { store, catalog, hub, clock, timers, log });
     await mesh.open();
     rollouts = new RolloutKeeper({ hub, mesh, store, clock, timers, log });
     const steps = new StepKeeper({ hub, mesh, store, clock, timers, log });

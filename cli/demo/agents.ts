@@ -26,9 +26,6 @@ import { until } from "./until.ts";
 /** What an agent needs beyond an ordinary user: redirect rules and routes, transparent sockets, ports below 1024. */
 const AGENT_CAPABILITIES = ["net_admin", "net_raw", "net_bind_service"];
 
-/** Each question costs an agent a few milliseconds, which it then lacks for what is waited for. */
-const ASKS_EVERY_MS = 40;
-
 export const serverStateOf = (): string => `${RUN_DIRECTORY}/${SERVER_HOST}/server`;
 export const stateOf = (host: DemoHost): string => `${RUN_DIRECTORY}/${host.name}/agent`;
 export const adminSocketOf = (host: DemoHost): string => `${stateOf(host)}/admin.sock`;
@@ -123,21 +120,6 @@ export async function isAgentReady(host: DemoHost): Promise<boolean> {
 }
 export const agentMetrics = (host: DemoHost): Promise<string | undefined> =>
   ask(host, ADMIN_PATHS.metrics);
-
-/** Waits until every agent runs this version of the configuration, and tells when the last one did. */
-export async function untilAllRun(version: number, withinMs: number): Promise<number> {
-  const deadline = performance.now() + withinMs;
-  for (;;) {
-    const all = await Promise.all(HOSTS.map(agentStatus));
-    const nowMs = performance.now();
-    if (all.every((one) => one?.version !== undefined && one.version >= version)) return nowMs;
-    if (nowMs > deadline) {
-      const states = HOSTS.map(({ name }, i) => `${name} ${all[i]?.version ?? "does not answer"}`);
-      throw new Error(`not every agent runs version ${version}: ${states.join(", ")}`);
-    }
-    await new Promise((resolve) => setTimeout(resolve, ASKS_EVERY_MS));
-  }
-}
 
 /** Makes the machine's own meshctl an operator of the demo's mesh: the context that every printed command uses. */
 export async function logInAsOperator(operator: Operator, port: number): Promise<void> {

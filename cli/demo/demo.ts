@@ -2,14 +2,7 @@
 import { cpSync, existsSync, mkdtempSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import {
-  agentDaemon,
-  isAgentReady,
-  joinHost,
-  logInAsOperator,
-  serverDaemon,
-  untilAllRun,
-} from "./agents.ts";
+import { agentDaemon, isAgentReady, joinHost, logInAsOperator, serverDaemon } from "./agents.ts";
 import { consulDaemon, ON_CONSUL, untilConsulServes } from "./consul.ts";
 import type { Daemon } from "./daemon.ts";
 import type { DenoMesh } from "./deno.ts";
@@ -125,8 +118,7 @@ export class Demo {
     await until("every agent is ready", 15_000, async () =>
       (await Promise.all(HOSTS.map(isAgentReady))).every(Boolean),
     );
-    const { version } = await this.operator.status();
-    await untilAllRun(version, 10_000);
+    await until("every agent is current", 10_000, () => this.operator.areAllCurrent());
     say("asking for the first page");
     const { port } = await this.#openPage();
     const url = `http://127.0.0.1:${port}/productpage`;

@@ -6,13 +6,6 @@ import { type Finished, run } from "./shell.ts";
 /** Name of the CLI context that the demo makes. */
 export const CONTEXT = "demo";
 
-/** A moment after which the mesh is expected to have changed. */
-export interface Applied {
-  readonly startedMs: number;
-  /** When the command returned: the server had stored the change. */
-  readonly doneMs: number;
-}
-
 export class Operator {
   readonly #meshctl: readonly string[];
   readonly #env: { readonly [name: string]: string };
@@ -42,10 +35,24 @@ export class Operator {
     throw new Error(`meshctl ${args.join(" ")} ended with ${code}: ${(stderr || stdout).trim()}`);
   }
 
-  async apply(name: ExampleName): Promise<Applied> {
-    const startedMs = performance.now();
+  async apply(name: ExampleName): Promise<void> {
     await this.runOrThrow("apply", "-f", examplePath(name));
-    return { startedMs, doneMs: performance.now() };
+  }
+
+  /** Also waits until every agent that the file concerns runs it. `reachedMs` counts from the server's answer, `waitedMs` from the start. */
+  async applyAndWait(name: ExampleName): Promise<{ reachedMs: number; waitedMs: number }> {
+    const startedMs = performance.now();
+    const { code, stderr } = await this.run("apply", "-f", examplePath(name), "--wait");
+    const [, reachedMs] = /version \d+ after (\d+) ms/.exec(stderr) ?? [];
+    if (code !== 0 || reachedMs === undefined || stderr.includes("not connected"))
+      throw new Error(`${name} did not reach all agents: ${stderr}`);
+    return { reachedMs: Number(reachedMs), waitedMs: Math.round(performance.now() - startedMs) };
+  }
+
+  /** Whether every host is connected and runs all that concerns it of the newest version. */
+  async areAllCurrent(): Promise<boolean> {
+    const { version, hosts } = await this.status();
+    return hosts.every(({ isConnected, ackedVersion }) => isConnected && ackedVersion === version);
   }
 
   async delete(kind: string, name: string): Promise<void> {

@@ -54,6 +54,16 @@ export class EmbeddedCatalog implements Catalog {
 /** Leaves room for the service's host and the unit's own fields. */
 const ENDPOINTS_BYTES_MAX = UNIT_BYTES_MAX - 1_024;
 
+const sizes = new WeakMap<CatalogEndpoint, number>();
+
+function bytesOf(endpoint: CatalogEndpoint): number {
+  const known = sizes.get(endpoint);
+  if (known !== undefined) return known;
+  const bytes = Buffer.byteLength(JSON.stringify(endpoint));
+  sizes.set(endpoint, bytes);
+  return bytes;
+}
+
 /** The endpoints that fit into one unit. Every agent would refuse a larger unit, and with it all later versions. */
 function fitted(
   host: string,
@@ -62,7 +72,7 @@ function fitted(
 ): readonly CatalogEndpoint[] {
   let bytes = 0;
   const count = endpoints.findIndex((endpoint) => {
-    bytes += Buffer.byteLength(JSON.stringify(endpoint)) + 1;
+    bytes += bytesOf(endpoint) + 1;
     return bytes > ENDPOINTS_BYTES_MAX;
   });
   if (count < 0) return endpoints;
@@ -125,11 +135,23 @@ function withoutShared(hosts: readonly CatalogHost[]): readonly CatalogHost[] {
   const uses = new Map<string, number>();
   for (const { addresses } of hosts)
     for (const address of addresses) uses.set(address, (uses.get(address) ?? 0) + 1);
-  return hosts.map((host) => ({
-    ...host,
-    addresses: host.addresses.filter((address, i) => i === 0 || uses.get(address) === 1),
-  }));
+  return hosts.map((host) => {
+    const addresses = host.addresses.filter((address, i) => i === 0 || uses.get(address) === 1);
+    return addresses.length === host.addresses.length ? host : { ...host, addresses };
+  });
 }
+
+/** A Workload's share of the catalog, with all that it was computed from beside the document. */
+interface Placement {
+  readonly hosts: readonly (CatalogHost | undefined)[];
+  readonly isUnready: boolean;
+  readonly warnings: readonly Problem[];
+  /** For each of its services. */
+  readonly endpoints: readonly (readonly CatalogEndpoint[])[];
+}
+
+/** Documents and hosts are immutable, so a change computes only the Workloads that it touches. */
+const placements = new WeakMap<ResourceDocument, Placement>();
 
 function addWorkload(
   gathered: Gathered,
@@ -137,20 +159,10 @@ function addWorkload(
   hosts: ReadonlyMap<string, CatalogHost>,
 ): void {
   const { namespace } = document.metadata;
-  const spec = readWorkload(document);
-  const running = spec.hosts.flatMap((name, i) => {
-    const reason = whyNot(hosts.get(name), name, `${namespace}/${spec.serviceAccount}`);
-    if (reason === undefined) return [name];
-    gathered.warnings.push({
-      document: titleOf(document),
-      path: `spec.hosts[${i}]`,
-      reason,
-      severity: "warning",
-    });
-    return [];
-  });
-  const ready = running.filter((name) => isReady(document, spec, hosts.get(name), gathered));
-  for (const service of spec.services ?? []) {
+  const { services = [] } = readWorkload(document);
+  const { warnings, endpoints } = placementOf(gathered, document, hosts);
+  gathered.warnings.push(...warnings);
+  for (const [i, service] of services.entries()) {
     const draft = draftOf(
       gathered,
       serviceHostOf(service.name, namespace),
@@ -160,9 +172,48 @@ function addWorkload(
     for (const port of service.ports) {
       addPort(gathered, draft, document, { ...port, number: port.port });
     }
-    const ports = service.ports.map((port) => ({ ...port, number: port.port }));
-    draft.endpoints.push(...endpointsOn(document, ready, hosts, ports));
+    draft.endpoints.push(...(endpoints[i] ?? []));
   }
+}
+
+function placementOf(
+  gathered: Gathered,
+  document: ResourceDocument,
+  hosts: ReadonlyMap<string, CatalogHost>,
+): Placement {
+  const { namespace, name: own } = document.metadata;
+  const spec = readWorkload(document);
+  const isUnready = gathered.unready.size > 0 && gathered.unready.has(`${namespace}/${own}`);
+  const known = placements.get(document);
+  if (
+    known?.isUnready === isUnready &&
+    spec.hosts.every((name, i) => hosts.get(name) === known.hosts[i])
+  )
+    return known;
+  const warnings: Problem[] = [];
+  const ready = spec.hosts.filter((name, i) => {
+    const reason = whyNot(hosts.get(name), name, `${namespace}/${spec.serviceAccount}`);
+    if (reason === undefined) return isReady(document, spec, hosts.get(name), gathered);
+    const path = `spec.hosts[${i}]`;
+    warnings.push({ document: titleOf(document), path, reason, severity: "warning" });
+    return false;
+  });
+  const endpoints = (spec.services ?? []).map(({ ports }) =>
+    endpointsOn(
+      document,
+      ready,
+      hosts,
+      ports.map((port) => ({ ...port, number: port.port })),
+    ),
+  );
+  const placement = {
+    hosts: spec.hosts.map((name) => hosts.get(name)),
+    isUnready,
+    warnings,
+    endpoints,
+  };
+  placements.set(document, placement);
+  return placement;
 }
 
 /** A Workload with a probe waits for its host's report, and a task for its platform's. */

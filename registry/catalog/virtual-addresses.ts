@@ -48,8 +48,7 @@ export function allot(
     }
   }
   const free = freeIndices(before, wanted, nowMs);
-  for (const service of [...wanted].sort()) {
-    if (indexOf.has(service)) continue;
+  for (const service of [...wanted].filter((one) => !indexOf.has(one)).sort()) {
     const index = free.next().value;
     if (index === undefined) return err("exhausted");
     indexOf.set(service, index);

@@ -146,7 +146,7 @@ export function agentRoutes(deps: AgentRoutesDeps) {
         return c.json({ addresses } satisfies AddressesResponse);
       const waitMs = deps.limits.addresses(name, remoteAddress);
       if (waitMs > 0) return tooSoon(c, waitMs, `${name} keeps changing its addresses`);
-      await mesh.changeHosts(`host/${name}`, alsoAt(name, others, taken));
+      await mesh.report(name, alsoAt(name, others, taken));
       return c.json({ addresses: [first, ...others] } satisfies AddressesResponse);
     })
     .post("/v1/readiness", bounded(BODY_BYTES_MAX), async (c) => {
@@ -166,7 +166,7 @@ export function agentRoutes(deps: AgentRoutesDeps) {
       if (ready.join() === before.join()) return c.json({ ready });
       const waitMs = deps.limits.readiness(name, remoteAddress);
       if (waitMs > 0) return tooSoon(c, waitMs, `apps of ${name} keep coming and going`);
-      await mesh.changeHosts(`host/${name}`, readyWith(name, ready));
+      await mesh.report(name, readyWith(name, ready));
       return c.json({ ready });
     });
 }

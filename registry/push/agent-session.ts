@@ -6,33 +6,31 @@
 //
 // Until it is admitted it speaks for nobody: another machine may have the same certificate (seats.ts).
 // Only one version is under way at a time: what is published meanwhile is sent when the agent has answered, the newest only.
+// A version that does not concern the host is not sent, and counts as acknowledged.
 // Messages are sent one after the other, each when the socket has taken the last, so a slow agent holds at most one.
 
 import { SPEAKS_CREDENTIALS } from "../../agent/api/credentials.ts";
 import { type DecisionAnswer, SPEAKS_DECISIONS } from "../../agent/api/decisions.ts";
 import type { EdgeReport } from "../../agent/api/edges.ts";
 import type { RolloutReport } from "../../agent/api/rollout-status.ts";
-import type { AgentMessage, ServerMessage, SignedManifest, Unit } from "../../agent/api/session.ts";
-import {
-  COPY_CLOSE_CODE,
-  NOT_ENTITLED_CLOSE_CODE,
-  UNIT_BYTES_MAX,
-  UNITS_PER_MESSAGE_MAX,
-} from "../../agent/api/session.ts";
+import type { AgentMessage, ServerMessage } from "../../agent/api/session.ts";
+import { COPY_CLOSE_CODE, NOT_ENTITLED_CLOSE_CODE } from "../../agent/api/session.ts";
 import {
   SPEAKS_UPGRADES,
   type UpgradeOrder,
   type UpgradeReport,
 } from "../../agent/api/upgrades.ts";
-import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
+import type { Timer, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, type Result } from "../../agent/base/result.ts";
-import type { Position, SealedSecret } from "../store/store.ts";
+import type { HostRecord, Position, SealedSecret } from "../store/store.ts";
 import { parseAgentMessage } from "./agent-messages.ts";
 import { AgentQuestions, type DecisionFound } from "./agent-questions.ts";
 import { CredentialOffer } from "./credential-offer.ts";
 import type { GossipPool, MemberFeed } from "./gossip-pool.ts";
+import type { Edit, HostView } from "./host-view.ts";
 import type { Publication } from "./units.ts";
+import { type FeedDeps, VersionFeed } from "./version-feed.ts";
 
 /** How long an agent may take to say hello. */
 export const HELLO_TIMEOUT_MS = 10_000;
@@ -61,19 +59,17 @@ export interface SessionSocket {
   answers(silenceMaxMs: number): Promise<boolean>;
 }
 
-export interface ManifestSigner {
-  sign(payload: string): Promise<SignedManifest>;
-}
-
 export type SessionState = "greeting" | "claiming" | "current" | "sending" | "awaiting" | "closed";
 
-export interface SessionDeps {
+export interface SessionDeps extends FeedDeps {
   readonly socket: SessionSocket;
-  readonly signer: ManifestSigner;
-  readonly clock: Clock;
   readonly timers: Timers;
   readonly log: Log;
   latest(): Publication | undefined;
+  /** As of `latest`. */
+  recordOf(host: string): HostRecord | undefined;
+  /** The hub is about to offer a version to all sessions of this sort. */
+  isOfferDue(isFlat: boolean): boolean;
   /** `runs` of the hello: it decides what `latest` has for this host. */
   canEnforce(runs: readonly string[]): void;
   readonly heard?: (host: string, report: EdgeReport) => void;
@@ -111,11 +107,16 @@ export class AgentSession {
   readonly #deps: SessionDeps;
   #state: SessionState = "greeting";
   #deadline: Timer;
-  #known = new Set<string>();
+  #feed: VersionFeed | undefined;
   #runs: readonly string[] = [];
   /** What it ran when it said hello. */
   #ran: Position = { epoch: 0, version: 0 };
-  #offered: { readonly publication: Publication; readonly units: readonly Unit[] } | undefined;
+  /** It holds no Publication, so that a frozen agent keeps little in memory. */
+  #offered: { readonly position: Position; readonly view: HostView } | undefined;
+  /** The host's addresses and grants at the last offer. The agent compiles and asks for certificates when it gets a version. */
+  #standing: string | undefined;
+  /** The next version is sent even if its units are the same. */
+  #isVersionOwed = false;
   #acked: Position | undefined;
   #nack: Nack | undefined;
   #agentVersion = "";
@@ -172,16 +173,47 @@ export class AgentSession {
     else this.#deps.heardRollouts?.(this.host, report);
   }
 
-  /** A new version may be there; sent now, or when the one under way is answered. */
-  offer(): void {
-    if (this.#state !== "current") return;
-    const publication = this.#deps.latest();
-    if (publication === undefined || publication === this.#offered?.publication) return;
+  /** Its agent reads no deltas. */
+  get isFlat(): boolean {
+    return this.#feed?.isFlat === true;
+  }
+
+  /** A new version may be there; sent now, or when the one under way is answered. True: it is being sent. */
+  offer(): boolean {
+    const [publication, feed] = [this.#deps.latest(), this.#feed];
+    if (this.#state !== "current" || publication === undefined || feed === undefined) return false;
+    const { position } = publication;
+    if (position === this.#offered?.position) return false;
+    const view = publication.viewFor(this.host);
+    const edit = feed.editTo(view);
+    const isNeeded = this.#isNeeded(position) || !edit.isEmpty;
+    this.#offered = { position, view };
+    if (!isNeeded) {
+      feed.settle(view);
+      this.#acked = position;
+      this.#deps.changed(this);
+      return false;
+    }
     this.#state = "sending";
     this.#deadline = this.#deps.timers.after(ANSWER_TIMEOUT_MS, () =>
       this.close(CLOSE.tooSlow, "no answer to a version in time"),
     );
-    void this.#send(publication);
+    void this.#send(feed, position, view, edit);
+    return true;
+  }
+
+  /** Whether the agent must get this version even if it has all of its units. Notes that it gets it. */
+  #isNeeded({ epoch, version }: Position): boolean {
+    const record = this.#deps.recordOf(this.host);
+    const standing = `${record?.addresses} ${record?.serviceAccounts}`;
+    const isOwed = this.#isVersionOwed || this.#nack !== undefined;
+    const hasMoved = standing !== this.#standing;
+    this.#standing = standing;
+    this.#isVersionOwed = false;
+    const acked = this.#acked;
+    // An agent that has the newest version needs no push: a server that restarts meets its agents without a storm.
+    if (acked === undefined) return epoch !== this.#ran.epoch || version !== this.#ran.version;
+    return isOwed || hasMoved || epoch !== acked.epoch;
   }
 
   /** The pool or its keys may have changed; the newest only. */
@@ -196,7 +228,11 @@ export class AgentSession {
     const publication = latest();
     if (!this.#isAdmitted || !this.#speaksCredentials || !publication || !openSecret) return;
     const secrets = publication.secretsFor(this.host);
-    for (const message of this.#credentials.due(secrets, openSecret)) this.#tellSoon(message);
+    for (const message of this.#credentials.due(secrets, openSecret)) {
+      // The acknowledgement of a version shows that the agent has read the credentials before it.
+      this.#isVersionOwed = true;
+      this.#tellSoon(message);
+    }
   }
 
   get #isAdmitted(): boolean {
@@ -261,7 +297,7 @@ export class AgentSession {
     this.#speaksDecisions = hello.speaks?.includes(SPEAKS_DECISIONS) ?? false;
     this.#speaksCredentials = hello.speaks?.includes(SPEAKS_CREDENTIALS) ?? false;
     this.#speaksUpgrades = hello.speaks?.includes(SPEAKS_UPGRADES) ?? false;
-    this.#known = new Set(hello.units);
+    this.#feed = new VersionFeed(hello, this.#deps);
     this.#ran = { epoch: hello.epoch, version: hello.version };
     this.#deadline.cancel();
     this.#state = "claiming";
@@ -273,15 +309,15 @@ export class AgentSession {
     if (this.#state !== "claiming") return;
     this.#state = "current";
     this.#deps.canEnforce(this.#runs);
-    this.#resume(this.#ran);
+    this.#runs = [];
+    this.#warnIfAhead(this.#ran);
     this.#deps.changed(this);
     this.offerGossip();
     this.offerCredentials();
     this.offer();
   }
 
-  /** An agent that has all of the newest version needs no push: a server that restarts meets its agents without a storm. */
-  #resume({ epoch, version }: Position): void {
+  #warnIfAhead({ epoch, version }: Position): void {
     const publication = this.#deps.latest();
     if (publication === undefined) return;
     const { position } = publication;
@@ -291,32 +327,15 @@ export class AgentSession {
         { host: this.host, agentVersion: version, serverVersion: position.version },
       );
     }
-    if (epoch !== position.epoch || version !== position.version) return;
-    const units = publication.unitsFor(this.host);
-    if (units.length !== this.#known.size || !units.every((u) => this.#known.has(u.hash))) return;
-    this.#offered = { publication, units };
-    this.#acked = position;
   }
 
-  async #send(publication: Publication): Promise<void> {
-    const units = publication.unitsFor(this.host);
-    this.#offered = { publication, units };
+  async #send(feed: VersionFeed, position: Position, view: HostView, edit: Edit): Promise<void> {
     try {
-      for (const batch of batches(units.filter((unit) => !this.#known.has(unit.hash)))) {
-        await this.#tell({ type: "units", units: batch });
-      }
-      const { epoch, version } = publication.position;
-      const payload = JSON.stringify({
-        epoch,
-        version,
-        host: this.host,
-        units: units.map((unit) => unit.hash),
-        issuedAtMs: this.#deps.clock.wallMs(),
-      });
-      const manifest = await this.#deps.signer.sign(payload);
+      const { ahead, last } = await feed.transfer(position, view, edit);
+      for (const message of ahead) await this.#tell(message);
       // The answer can be here before send() resolves.
       if (this.#state === "sending") this.#state = "awaiting";
-      await this.#tell({ type: "manifest", manifest });
+      await this.#tell(last);
     } catch (cause) {
       this.close(1011, `sending failed: ${cause instanceof Error ? cause.message : "unknown"}`);
     }
@@ -330,7 +349,7 @@ export class AgentSession {
 
   #answer(answer: Extract<AgentMessage, { type: "ack" | "nack" }>): void {
     const offered = this.#offered;
-    const { epoch, version } = offered?.publication.position ?? { epoch: -1, version: -1 };
+    const { epoch, version } = offered?.position ?? { epoch: -1, version: -1 };
     if (
       this.#state !== "awaiting" ||
       offered === undefined ||
@@ -344,34 +363,16 @@ export class AgentSession {
     if (answer.type === "ack") {
       this.#acked = { epoch, version };
       this.#nack = undefined;
-      this.#known = new Set(offered.units.map((unit) => unit.hash));
+      this.#feed?.settle(offered.view);
     } else {
       // What it kept of a refused version is its affair: what this session sent since the last ack is sent again.
       const { reasons } = answer;
+      const level = reasons.join() === this.#nack?.reasons.join() ? "debug" : "warn";
       this.#nack = { epoch, version, reasons, atMs: this.#deps.clock.wallMs() };
-      this.#deps.log.warn("agent refused a version", { host: this.host, version, reasons });
+      this.#deps.log[level]("agent refused a version", { host: this.host, version, reasons });
     }
     this.#state = "current";
     this.#deps.changed(this);
-    this.offer();
+    if (!this.#deps.isOfferDue(this.isFlat)) this.offer();
   }
-}
-
-/** Bounded in count and bytes, so that no message comes near MESSAGE_BYTES_MAX. */
-function* batches(units: readonly Unit[]): Generator<readonly Unit[]> {
-  let batch: Unit[] = [];
-  let chars = 0;
-  for (const unit of units) {
-    if (
-      batch.length > 0 &&
-      (batch.length === UNITS_PER_MESSAGE_MAX || chars + unit.body.length > UNIT_BYTES_MAX)
-    ) {
-      yield batch;
-      batch = [];
-      chars = 0;
-    }
-    batch.push(unit);
-    chars += unit.body.length;
-  }
-  if (batch.length > 0) yield batch;
 }

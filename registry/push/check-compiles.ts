@@ -4,9 +4,10 @@ import { readWorkload } from "../../agent/api/resource.ts";
 import type { MeshSettings, ResourceDocument } from "../../agent/api/session.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { PortBook, SLOTS_PER_BLOCK, SlotBook } from "../../agent/policy/compile/books.ts";
-import { compile } from "../../agent/policy/compile/compile.ts";
+import { type CompileInput, compile } from "../../agent/policy/compile/compile.ts";
 import type { CatalogView } from "../catalog/catalog.ts";
 import type { MeshState } from "../store/store.ts";
+import type { Slice } from "./trial-slice.ts";
 import type { Publication } from "./units.ts";
 
 /** Compiling for every host of a large mesh would block the server: beyond this many, those the change touches and the first
@@ -25,51 +26,81 @@ export interface Candidate {
 /** Writers leave the other half to admins and to hosts that join. */
 export const WRITER_SLOTS_MAX = SLOTS_MAX / 2;
 
-/** `problems`: those of all hosts, each once. `slotCount`: the shared counters of the host that needs most. */
-export function trialOf(
+export interface Trial {
+  /** Those of all hosts, each once. */
+  readonly problems: readonly Problem[];
+  /** The shared counters that each host needs. */
+  readonly slotCounts: ReadonlyMap<string, number>;
+}
+
+/** Services and documents that a trial compiles before it lets the event loop answer pings. */
+const ITEMS_PER_TURN_MAX = 2_000;
+
+/** Without a slice it compiles all that each host is sent. */
+export async function trialOf(
   candidate: Candidate,
-  changed: readonly ResourceDocument[],
-): { readonly problems: Problem[]; readonly slotCount: number } {
+  hosts: readonly string[],
+  slice?: Slice,
+): Promise<Trial> {
   const found = new Map<string, Problem>();
-  let slotCount = 0;
-  for (const name of hostsToCompile(candidate.state, changed)) {
-    const slots = new SlotBook(0, SLOTS_MAX).draft();
-    const { problems } = compile({
-      epoch: candidate.state.epoch,
-      version: candidate.state.version,
-      mesh: candidate.mesh,
-      host: {
-        name,
-        addresses: candidate.state.hosts.find((host) => host.name === name)?.addresses ?? [],
-      },
-      resources: candidate.publication.documentsFor(name),
-      services: candidate.catalog.services,
-      endpoints: candidate.catalog.endpoints,
-      slots,
-      ports: new PortBook().draft(),
-    });
+  const slotCounts = new Map<string, number>();
+  const { catalog, publication } = candidate;
+  const services = slice ? catalog.services.filter(slice.hasService) : catalog.services;
+  const shared = slice?.sharedOf(publication.sharedDocuments) ?? publication.sharedDocuments;
+  let items = 0;
+  for (const name of hosts) {
+    if (items > ITEMS_PER_TURN_MAX) {
+      await new Promise((resolve) => setImmediate(resolve));
+      items = 0;
+    }
+    const all = [...shared, ...publication.scopedDocumentsFor(name)];
+    const resources = slice?.documentsOf(all) ?? all;
+    items += services.length + resources.length;
+    const { problems, slotCount } = trialOn(candidate, name, { resources, services });
     for (const problem of problems) found.set(problemKey(problem), problem);
-    slotCount = Math.max(slotCount, slots.numbers.taken.size * SLOTS_PER_BLOCK);
+    slotCounts.set(name, slotCount);
   }
-  return { problems: [...found.values()], slotCount };
+  return { problems: [...found.values()], slotCounts };
+}
+
+/** One host's compile. */
+export function trialOn(
+  { state, mesh, catalog, publication }: Candidate,
+  name: string,
+  part?: Pick<CompileInput, "resources" | "services">,
+): { readonly problems: readonly Problem[]; readonly slotCount: number } {
+  const slots = new SlotBook(0, SLOTS_MAX).draft();
+  const { problems } = compile({
+    epoch: state.epoch,
+    version: state.version,
+    mesh,
+    host: { name, addresses: state.hosts.find((host) => host.name === name)?.addresses ?? [] },
+    resources: part?.resources ?? publication.documentsFor(name),
+    services: part?.services ?? catalog.services,
+    endpoints: catalog.endpoints,
+    slots,
+    ports: new PortBook().draft(),
+  });
+  return { problems, slotCount: slots.numbers.taken.size * SLOTS_PER_BLOCK };
 }
 
 export const problemKey = ({ document, path, reason }: Problem): string =>
   JSON.stringify([document, path, reason]);
 
 /** A mesh without hosts is compiled for a caller that runs nothing. */
-function hostsToCompile(state: MeshState, changed: readonly ResourceDocument[]): string[] {
-  const workloads = state.resources
-    .map(({ document }) => document)
-    .filter(({ kind }) => kind === "Workload");
-  const touched = workloads.filter((workload) =>
-    changed.some(({ metadata }) => metadata.namespace === workload.metadata.namespace),
-  );
-  const named = (some: readonly ResourceDocument[]) => some.flatMap((w) => readWorkload(w).hosts);
-  const hosts = new Set([
-    ...named(touched),
-    ...state.hosts.map(({ name }) => name),
-    ...named(workloads),
-  ]);
-  return hosts.size === 0 ? ["-"] : [...hosts].slice(0, COMPILED_HOSTS_MAX);
+export function hostsToCompile(state: MeshState, changed: readonly ResourceDocument[]): string[] {
+  const namespaces = new Set(changed.map(({ metadata }) => metadata.namespace));
+  const hosts = new Set<string>();
+  const add = (name: string): void => void (hosts.size < COMPILED_HOSTS_MAX && hosts.add(name));
+  const addNamed = (isTouched: (namespace: string) => boolean): void => {
+    for (const { document } of state.resources) {
+      if (hosts.size === COMPILED_HOSTS_MAX) return;
+      if (document.kind === "Workload" && isTouched(document.metadata.namespace))
+        readWorkload(document).hosts.forEach(add);
+    }
+  };
+  addNamed((namespace) => namespaces.has(namespace));
+  for (const { name } of state.hosts) add(name);
+  addNamed(() => true);
+  return hosts.size === 0 ? ["-"] : [...hosts];
 }

@@ -1,5 +1,6 @@
 // A change of a source's part, as the mesh plans it before the store has it. Pure.
 import { serviceKey, taskKey } from "../../agent/api/discovered.ts";
+import { withRows } from "../store/sorted-rows.ts";
 import type { DiscoveredChange, MeshState } from "../store/store.ts";
 
 /** Empty: the change changes nothing. */
@@ -18,19 +19,6 @@ export const afterDiscovered = (
   { discovered, tasks = [] }: MeshState,
   change: Partial<DiscoveredChange>,
 ): Required<Pick<MeshState, "discovered" | "tasks">> => ({
-  discovered: changed(discovered, serviceKey, change.putDiscovered, change.removeDiscovered),
-  tasks: changed(tasks, taskKey, change.putTasks, change.removeTasks),
+  discovered: withRows(discovered, serviceKey, change.putDiscovered, change.removeDiscovered),
+  tasks: withRows(tasks, taskKey, change.putTasks, change.removeTasks),
 });
-
-function changed<T>(
-  rows: readonly T[],
-  keyOf: (row: T) => string,
-  put: readonly T[] = [],
-  remove: readonly string[] = [],
-): readonly T[] {
-  if (put.length + remove.length === 0) return rows;
-  const byKey = new Map(rows.map((row) => [keyOf(row), row]));
-  for (const key of remove) byKey.delete(key);
-  for (const row of put) byKey.set(keyOf(row), row);
-  return [...byKey].sort(([a], [b]) => (a < b ? -1 : 1)).map(([, row]) => row);
-}

@@ -27,6 +27,7 @@ export function doubtsAbout(
   titles: readonly string[],
   { catalog, state }: Pick<Candidate, "catalog" | "state">,
 ): Problem[] {
+  if (titles.length === 0) return [];
   const asked = new Set(titles);
   const all = state.resources.map(({ document }) => document);
   const workloads = all.filter(({ kind }) => kind === "Workload" || kind === "WorkloadEntry");
@@ -105,6 +106,7 @@ function unknownTargets(
   all: readonly ResourceDocument[],
 ): readonly Problem[] {
   const { targetRefs = [] } = document.spec as Pick<AuthorizationPolicySpec, "targetRefs">;
+  if (targetRefs.length === 0) return [];
   const { namespace } = document.metadata;
   const known = all.flatMap((one) =>
     targetsIn(one).filter(

@@ -18,13 +18,23 @@ export type EditCheck = (
   documents: readonly ResourceDocument[],
 ) => readonly Problem[];
 
+/** By keyText(), which equals refOf(). It holds at least the stored documents of these keys. */
+export function storedAs(
+  resources: MeshState["resources"],
+  keys: readonly ResourceKey[],
+): Map<string, ResourceDocument> {
+  const names = new Set(keys.map(({ name }) => name));
+  const found = resources.filter(({ document }) => names.has(document.metadata.name));
+  return new Map(found.map(({ document }) => [keyText(keyOf(document)), document]));
+}
+
 /** A key that names no stored resource makes no edit. */
 export function editsOf(
   { resources }: MeshState,
   put: readonly ResourceDocument[],
   remove: readonly ResourceKey[],
 ): Edit[] {
-  const stored = new Map(resources.map(({ document }) => [keyText(keyOf(document)), document]));
+  const stored = storedAs(resources, [...put.map(keyOf), ...remove]);
   return [
     ...put.map((after) => ({ before: stored.get(keyText(keyOf(after))), after, subject: after })),
     ...remove

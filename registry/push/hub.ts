@@ -1,28 +1,31 @@
-// All connected agents and the newest version: publish() tells every session within COALESCE_MS, and at once when nothing was
-// published just before, so a single change is never delayed and a burst costs one push.
+// All connected agents and the newest version. A lone change is pushed at once. Each push is followed by a pause that grows with its cost,
+// and all changes within the pause share the next push. Agents that read no deltas are costly, so they have their own pace.
 import type { EdgeReport } from "../../agent/api/edges.ts";
 import type { RolloutReport } from "../../agent/api/rollout-status.ts";
 import { copyReason, type ResourceDocument } from "../../agent/api/session.ts";
 import { NOT_CONNECTED, type UpgradeOrder, type UpgradeReport } from "../../agent/api/upgrades.ts";
 import { type Budget, Budgets } from "../../agent/base/budgets.ts";
-import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
+import type { Clock, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, type Result } from "../../agent/base/result.ts";
 import type { HostRecord, Position, SealedSecret } from "../store/store.ts";
 import type { DecisionFound } from "./agent-questions.ts";
-import {
-  type AgentPeer,
-  AgentSession,
-  CLOSE,
-  type ManifestSigner,
-  type SessionSocket,
-} from "./agent-session.ts";
+import { type AgentPeer, AgentSession, CLOSE, type SessionSocket } from "./agent-session.ts";
+import { BatchSigner, type ManifestSigner } from "./batch-signer.ts";
 import { GossipPool } from "./gossip-pool.ts";
 import { HostForms } from "./host-forms.ts";
+import { Pacer } from "./pacer.ts";
 import { type Claimant, Seats, type Verdict } from "./seats.ts";
 import type { Publication } from "./units.ts";
 
+/** The shortest pause between two pushes. */
 export const COALESCE_MS = 10;
+/** The longest pause, and so the most that churn adds to a change's way to an agent. */
+export const GATHER_MAX_MS = 250;
+/** The same for agents that read no deltas. */
+export const FLAT_GATHER_MAX_MS = 2_000;
+/** The pause for each session that a push looks at, each version that it sends, and each hash in a flat manifest. */
+const PAUSE_MS = { session: 0.05, version: 0.2, hash: 0.001 };
 /** How often a host may say that it can enforce what no other host has said: then all policies are looked at. An upgrade does so once. */
 const NEW_FORMS: Budget = { burst: 8, regainMs: 60_000 };
 /** Connected agents; one more is refused. */
@@ -69,11 +72,15 @@ export class Hub {
   readonly #statuses = new Map<string, AgentStatus>();
   readonly #certificateExpiries = new Map<string, number>();
   #latest: Publication | undefined;
-  #flushedAtMs = Number.NEGATIVE_INFINITY;
-  #pending: Timer | undefined;
+  readonly #batchSigner: BatchSigner;
+  readonly #pushes: Pacer;
+  readonly #flatPushes: Pacer;
 
   constructor(deps: HubDeps) {
     this.#deps = deps;
+    this.#batchSigner = new BatchSigner(deps);
+    this.#pushes = new Pacer(() => this.#push(false), deps);
+    this.#flatPushes = new Pacer(() => this.#push(true), deps);
     this.#newForms = new Budgets(NEW_FORMS, deps.clock);
     this.gossip = new GossipPool({ ...deps, onChange: () => this.#flushSoon() });
     this.seats = new Seats({
@@ -94,7 +101,10 @@ export class Hub {
       ...this.#deps,
       socket,
       gossip: this.gossip,
+      batchSigner: this.#batchSigner,
       latest: () => this.#latest,
+      recordOf: (host) => this.#hosts.get(host),
+      isOfferDue: (isFlat) => (isFlat ? this.#flatPushes : this.#pushes).isPending,
       canEnforce: (runs) =>
         this.forms.hear(who.host, runs, () => this.#newForms.take(who.host) === 0),
       claim: (claiming) => this.seats.claim(claiming, (verdict) => this.#decide(claiming, verdict)),
@@ -172,10 +182,8 @@ export class Hub {
   }
 
   #flushSoon(): void {
-    if (this.#pending !== undefined) return;
-    const waitMs = this.#flushedAtMs + COALESCE_MS - this.#deps.clock.nowMs();
-    if (waitMs <= 0) this.#flush();
-    else this.#pending = this.#deps.timers.after(waitMs, () => this.#flush());
+    this.#pushes.request();
+    this.#flatPushes.request();
   }
 
   /** `APIVERSION/KIND` -> connected hosts whose agent says that it cannot run it. */
@@ -228,19 +236,24 @@ export class Hub {
 
   close(): void {
     this.gossip.stop();
-    this.#pending?.cancel();
+    this.#pushes.stop();
+    this.#flatPushes.stop();
     for (const session of [...this.#waiting, ...this.#sessions.values()])
       session.close(1001, "server is stopping");
   }
 
-  #flush(): void {
-    this.#pending = undefined;
-    this.#flushedAtMs = this.#deps.clock.nowMs();
+  /** Returns the pause in milliseconds. */
+  #push(isFlat: boolean): number {
+    const hashes = isFlat ? (this.#latest?.unitCount ?? 0) : 0;
+    let pauseMs = 0;
     for (const session of [...this.#sessions.values()]) {
+      if (session.isFlat !== isFlat) continue;
       session.offerGossip();
       session.offerCredentials();
-      session.offer();
+      pauseMs += PAUSE_MS.session;
+      if (session.offer()) pauseMs += PAUSE_MS.version + hashes * PAUSE_MS.hash;
     }
+    return Math.min(Math.max(COALESCE_MS, pauseMs), isFlat ? FLAT_GATHER_MAX_MS : GATHER_MAX_MS);
   }
 
   #note(session: AgentSession): void {

@@ -6,10 +6,11 @@ import type { AppliedResource, ApplyResponse } from "../../agent/api/operator-ap
 import { checkResource } from "../../agent/api/parse-resource.ts";
 import { canonicalJson, readRollout, refOf, titleOf } from "../../agent/api/resource.ts";
 import type { MeshSettings, ResourceDocument } from "../../agent/api/session.ts";
-import type { Clock } from "../../agent/base/clock.ts";
+import type { Clock, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
 import type { Catalog } from "../catalog/catalog.ts";
+import { withRows } from "../store/sorted-rows.ts";
 import type {
   Access,
   AccessChange,
@@ -18,28 +19,28 @@ import type {
   MeshState,
   ResourceKey,
   Store,
+  StoredResource,
   TokenRecord,
   TokenRefusal,
   TokenUse,
 } from "../store/store.ts";
 import { keyOf, keyText } from "../store/store.ts";
 import { removedForAbsence } from "./absent-removals.ts";
-import { undoForEdit, withPendingStep } from "./adoption-steps.ts";
-import { type Candidate, problemKey, trialOf, WRITER_SLOTS_MAX } from "./check-compiles.ts";
+import { undoForEdit } from "./adoption-steps.ts";
+import { Candidates, withAllWorkloads } from "./candidates.ts";
+import { ChangeTrials } from "./change-trial.ts";
+import type { Candidate } from "./check-compiles.ts";
 import { withCreationTimes } from "./creation-times.ts";
 import { afterDiscovered, linesOfDiscovered } from "./discovered-change.ts";
 import { doubtsAbout } from "./doubts.ts";
 import { editLines } from "./edit-lines.ts";
-import { type EditCheck, editsOf, refusedEdits } from "./edits.ts";
-import { withGroupMembers } from "./group-members.ts";
+import { type EditCheck, editsOf, refusedEdits, storedAs } from "./edits.ts";
 import { type ComputeHosts, moved, removed } from "./host-changes.ts";
+import { HostReports } from "./host-reports.ts";
 import type { Hub } from "./hub.ts";
-import { networkGateways } from "./network-gateways.ts";
 import { objectionsTo } from "./objections.ts";
 import { isRollout, type Steer, withStatuses } from "./rollout-steps.ts";
-import { asSentToAgents, selectionProblems, withSelectedHosts } from "./selected-hosts.ts";
-import { withTaskMembers } from "./task-members.ts";
-import { UnitBook } from "./units.ts";
+import { asSentToAgents, selectionProblems } from "./selected-hosts.ts";
 
 export const DOCUMENTS_PER_APPLY_MAX = 20_000;
 const CONFLICT_RETRIES_MAX = 8;
@@ -75,19 +76,28 @@ export interface MeshDeps {
   readonly catalog: Catalog;
   readonly hub: Hub;
   readonly clock: Clock;
+  /** Absent: hosts' reports are committed without pauses. */
+  readonly timers?: Timers;
   readonly log: Log;
 }
 
 export class Mesh {
   readonly settings: MeshSettings;
   readonly #deps: MeshDeps;
-  readonly #units: UnitBook;
+  readonly #candidates: Candidates;
+  readonly #trials = new ChangeTrials();
+  readonly #reports: HostReports<Result<ApplyResponse, Refusal>>;
   #turn: Promise<unknown> = Promise.resolve();
 
   constructor(config: { readonly settings: MeshSettings }, deps: MeshDeps) {
     this.settings = config.settings;
     this.#deps = deps;
-    this.#units = new UnitBook(deps.hub.forms);
+    this.#candidates = new Candidates(config.settings, { ...deps, forms: deps.hub.forms });
+    this.#reports = new HostReports({
+      ...deps,
+      inTurn: (task) => this.#oneAtATime(task),
+      commit: (who, compute) => this.#changeHosts(who, compute),
+    });
   }
 
   /** Publishes what the store holds; to be called before agents are let in. What other servers write to it follows. */
@@ -109,7 +119,7 @@ export class Mesh {
     }
     return this.#oneAtATime(() =>
       this.#change(request, (state) => {
-        const before = new Map(state.resources.map(({ document }) => [refOf(document), document]));
+        const before = storedAs(state.resources, documents.map(keyOf));
         const nowMs = this.#deps.clock.wallMs();
         const dated = withStatuses(withCreationTimes(documents, before, nowMs), before, nowMs);
         const results = dated.map((document) => ({
@@ -238,6 +248,11 @@ export class Mesh {
     return this.#oneAtATime(() => this.#changeHosts(who, compute));
   }
 
+  /** A host's report about itself. Several hosts' reports may share one version. Rejects when the store is away. */
+  report(host: string, compute: ComputeHosts): Promise<Result<ApplyResponse, Refusal>> {
+    return this.#reports.add(`host/${host}`, compute);
+  }
+
   #changeHosts(who: string, compute: ComputeHosts): Promise<Result<ApplyResponse, Refusal>> {
     return this.#change({ who, isDryRun: false }, ({ hosts }) => {
       const changed = compute(hosts);
@@ -289,9 +304,9 @@ export class Mesh {
       const computed = compute(state);
       if (!computed.ok) return computed;
       const whole = withStepUndone(state, computed.value, by.who);
-      const planned = this.#plan(state, whole);
+      const planned = await this.#plan(state, whole);
       if (!planned.ok) return planned;
-      const { candidate, warnings } = planned.value;
+      const { candidate, warnings, adopt } = planned.value;
       const { change, results } = whole;
       const isEmpty = change.what.length === 0;
       const { epoch, version } = by.isDryRun ? state : candidate.state;
@@ -305,6 +320,7 @@ export class Mesh {
         atMs: this.#deps.clock.wallMs(),
       });
       if (!committed.ok) continue; // Another server was faster: compute again from what it left.
+      adopt();
       await this.#publish(candidate);
       return done;
     }
@@ -312,69 +328,36 @@ export class Mesh {
   }
 
   /** What the mesh would be, or why it may not be that. */
-  #plan(
+  async #plan(
     state: MeshState,
     { change, titles, problems, isByWriter = false }: Computed,
-  ): Result<{ candidate: Candidate; warnings: Problem[] }, Refusal> {
-    const stored = change.what.length === 0 ? state : after(state, change);
-    const candidate = this.#candidate(stored);
-    if (!candidate.ok) return err({ code: "invalid_resource", problems: candidate.error });
-    const broken = [
-      ...selectionProblems(stored, titles, change.put),
-      ...this.#breaks(state, candidate.value, change, isByWriter),
-    ];
+  ): Promise<Result<{ candidate: Candidate; warnings: Problem[]; adopt(): void }, Refusal>> {
+    const isEmpty = change.what.length === 0;
+    const current = this.#candidates.ofStored(state);
+    const stored = isEmpty ? state : after(state, change);
+    const made = isEmpty ? current : this.#candidates.make(stored);
+    if (!made.ok) return err({ code: "invalid_resource", problems: made.error });
+    const { value: candidate } = made;
+    const verdict = isEmpty
+      ? { problems: [], adopt() {} }
+      : await this.#trials.judge({
+          current: current.ok ? current.value : undefined,
+          candidate,
+          put: change.put,
+          removed: editsOf(state, [], change.remove).map(({ subject }) => subject),
+          isByWriter,
+        });
+    const broken = [...selectionProblems(stored, titles, change.put), ...verdict.problems];
+    const { unitCount } = candidate.publication;
+    if (unitCount > UNITS_MAX && !isEmpty) {
+      const reason = `the mesh would have more than ${UNITS_MAX} resources, services and endpoint lists`;
+      broken.push({ path: "", reason, severity: "error" });
+    }
     if (broken.some(({ severity }) => severity === "error")) {
       return err({ code: "invalid_resource", problems: [...problems, ...broken] });
     }
-    const doubts = doubtsAbout(titles, candidate.value);
-    return ok({ candidate: candidate.value, warnings: [...problems, ...doubts, ...broken] });
-  }
-
-  /** What the change breaks: problems that were there before it are not its fault. */
-  #breaks(state: MeshState, candidate: Candidate, change: Change, isByWriter: boolean): Problem[] {
-    if (change.what.length === 0) return [];
-    const changed = [
-      ...change.put,
-      ...state.resources
-        .map(({ document }) => document)
-        .filter((document) => change.remove.some((k) => keyText(k) === keyText(keyOf(document)))),
-    ];
-    const { problems, slotCount } = trialOf(candidate, changed);
-    if (candidate.publication.unitCount > UNITS_MAX) {
-      const reason = `the mesh would have more than ${UNITS_MAX} resources, services and endpoint lists`;
-      problems.push({ path: "", reason, severity: "error" });
-    }
-    const isGreedy = isByWriter && slotCount > WRITER_SLOTS_MAX;
-    if (problems.length === 0 && !isGreedy) return problems;
-    const current = this.#candidate(state);
-    const before = current.ok ? trialOf(current.value, changed) : { problems: [], slotCount: 0 };
-    if (isGreedy && slotCount > before.slotCount) {
-      const reason =
-        "the mesh would need more than half of an agent's shared counters: remove subsets, ports or limits, or ask an admin";
-      problems.push({ path: "", reason, severity: "error" });
-    }
-    const known = new Set(before.problems.map(problemKey));
-    const titles = new Set(change.put.map(titleOf));
-    return problems.filter((p) => titles.has(p.document ?? "") || !known.has(problemKey(p)));
-  }
-
-  #candidate(stored: MeshState): Result<Candidate, readonly Problem[]> {
-    const { state, unready, warnings } = withAllWorkloads(stored);
-    const catalog = this.#deps.catalog.view({
-      resources: state.resources.map(({ document }) => document),
-      hosts: state.hosts,
-      reservations: state.allocations,
-      discovered: state.discovered,
-      unready,
-      nowMs: this.#deps.clock.wallMs(),
-    });
-    if (!catalog.ok) return catalog;
-    return ok({
-      state,
-      catalog: { ...catalog.value, warnings: [...catalog.value.warnings, ...warnings] },
-      publication: this.#units.publish(state, catalog.value, this.settings),
-      mesh: { ...this.settings, networkGateways: networkGateways(state) },
-    });
+    const warnings = [...problems, ...doubtsAbout(titles, candidate), ...broken];
+    return ok({ candidate, warnings, adopt: verdict.adopt });
   }
 
   /** Why selected tasks have no identity. */
@@ -383,7 +366,7 @@ export class Mesh {
   }
 
   async #publishStored(): Promise<void> {
-    const candidate = this.#candidate(await this.#deps.store.state());
+    const candidate = this.#candidates.ofStored(await this.#deps.store.state());
     if (candidate.ok) await this.#publish(candidate.value);
     else {
       const reasons = candidate.error.map(({ reason }) => reason);
@@ -391,7 +374,9 @@ export class Mesh {
     }
   }
 
-  async #publish({ publication }: Candidate): Promise<void> {
+  async #publish(candidate: Candidate): Promise<void> {
+    const { publication } = candidate;
+    this.#candidates.keep(candidate);
     this.#deps.hub.publish(publication, await removedForAbsence(publication, this.#deps));
   }
 
@@ -413,10 +398,6 @@ interface Computed {
   readonly problems: readonly Problem[];
   readonly isByWriter?: boolean;
 }
-
-/** The Workloads that agents get: selectors are resolved, and members of groups and tasks are added. */
-const withAllWorkloads = (stored: MeshState) =>
-  withTaskMembers(withGroupMembers(withSelectedHosts(withPendingStep(stored))));
 
 const storable = ({ isUnaudited, ...change }: Change) => ({
   ...change,
@@ -478,20 +459,14 @@ function withStepUndone(state: MeshState, computed: Computed, who: string): Comp
 /** The state as it will be once the change is committed. */
 function after(state: MeshState, change: Change): MeshState {
   const version = state.version + 1;
-  const resources = new Map(state.resources.map((r) => [keyText(keyOf(r.document)), r]));
-  for (const key of change.remove) resources.delete(keyText(key));
-  for (const document of change.put) {
-    resources.set(keyText(keyOf(document)), { document, revision: version });
-  }
-  const hosts = new Map(state.hosts.map((host) => [host.name, host]));
-  for (const name of change.removeHosts ?? []) hosts.delete(name);
-  for (const host of change.putHosts) hosts.set(host.name, host);
+  const put = change.put.map((document) => ({ document, revision: version }));
+  const keyOfRow = ({ document }: StoredResource): string => keyText(keyOf(document));
+  // In the store's order, so that a version is the same before and after a restart.
   return {
     ...state,
     version,
-    // As the store orders them, so that a version is the same before and after a restart.
-    resources: [...resources].sort(([a], [b]) => (a < b ? -1 : 1)).map(([, resource]) => resource),
-    hosts: [...hosts.values()],
+    resources: withRows(state.resources, keyOfRow, put, change.remove.map(keyText)),
+    hosts: withRows(state.hosts, ({ name }) => name, change.putHosts, change.removeHosts),
     ...afterDiscovered(state, change),
   };
 }

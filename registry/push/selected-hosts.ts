@@ -1,9 +1,10 @@
 // Resolves `hostSelector` of Workloads into `hosts`. Agents of every version therefore receive the Workload that they always knew. Pure.
 import { canonicalJson, readWorkload, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/session.ts";
+import { addTo } from "../../agent/base/add-to.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { labelsHold } from "../../agent/policy/labels.ts";
-import type { MeshState } from "../store/store.ts";
+import type { HostRecord, MeshState } from "../store/store.ts";
 
 type State = Pick<MeshState, "resources" | "hosts">;
 
@@ -54,6 +55,7 @@ function select({ resources, hosts }: State): Selection {
   const added = new Map<ResourceDocument, readonly string[]>();
   const clashes: Clash[] = [];
   if (selecting.length === 0) return { added, clashes };
+  const candidatesOf = labelIndex(hosts);
   const owners = new Map<string, string>();
   for (const document of workloads) {
     const processes = processesOf(document);
@@ -63,7 +65,7 @@ function select({ resources, hosts }: State): Selection {
   for (const document of selecting) {
     const [title, processes] = [titleOf(document), processesOf(document)];
     const names: string[] = [];
-    for (const { name: host } of matching(document, hosts)) {
+    for (const { name: host } of matching(document, candidatesOf(document))) {
       const winner = owners.get(`${host} ${processes}`);
       if (winner === undefined) {
         owners.set(`${host} ${processes}`, title);
@@ -75,15 +77,32 @@ function select({ resources, hosts }: State): Selection {
   return { added, clashes };
 }
 
+/** Returns a lookup of the hosts that have a selector's rarest label, so that no selector looks at all hosts. */
+function labelIndex(hosts: State["hosts"]): (document: ResourceDocument) => State["hosts"] {
+  const byLabel = new Map<string, HostRecord[]>();
+  for (const host of hosts)
+    for (const pair of Object.entries(host.labels ?? {})) addTo(byLabel, pair.join("="), host);
+  return (document) =>
+    Object.entries(readWorkload(document).hostSelector?.matchLabels ?? {})
+      .map((pair) => byLabel.get(pair.join("=")) ?? [])
+      .sort((a, b) => a.length - b.length)[0] ?? hosts;
+}
+
 function matching(document: ResourceDocument, hosts: State["hosts"]): State["hosts"] {
   const wanted = readWorkload(document).hostSelector?.matchLabels ?? {};
   return hosts.filter(({ labels = {} }) => labelsHold(wanted, labels));
 }
 
+const processKeys = new WeakMap<ResourceDocument, string>();
+
 /** Equal for Workloads that cannot share a host. Gateways have no processes, so they never clash. */
 function processesOf(document: ResourceDocument): string {
   const { process } = readWorkload(document);
-  return process.agent === true ? titleOf(document) : canonicalJson(process);
+  const key =
+    processKeys.get(document) ??
+    (process.agent === true ? titleOf(document) : canonicalJson(process));
+  processKeys.set(document, key);
+  return key;
 }
 
 const ageOf = (document: ResourceDocument): string =>

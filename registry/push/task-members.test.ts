@@ -10,7 +10,7 @@ import { compile } from "../../agent/policy/compile/compile.ts";
 import { sample } from "../../test/support/reporting-mesh.ts";
 import { EmbeddedCatalog } from "../catalog/embedded.ts";
 import type { MeshState } from "../store/store.ts";
-import { trialOf } from "./check-compiles.ts";
+import { trialOn } from "./check-compiles.ts";
 import { refusalOf } from "./edge-admission.ts";
 import { HostForms } from "./host-forms.ts";
 import { MeshFacts } from "./mesh-facts.ts";
@@ -60,7 +60,7 @@ function meshOf(documents: readonly ResourceDocument[], tasks: readonly Discover
     outboundPolicy: "allow_any",
   } as const;
   const publication = new UnitBook(new HostForms()).publish(state, view.value, mesh);
-  const { problems } = trialOf({ state, catalog: view.value, publication, mesh }, []);
+  const { problems } = trialOn({ state, catalog: view.value, publication, mesh }, "vm1");
   expect(problems.filter(({ severity }) => severity === "error")).toEqual([]);
   return {
     sent: publication.documentsFor("vm1"),

@@ -1,15 +1,19 @@
 // From the mesh's state to what each host is sent: units addressed by the SHA-256 of their canonical JSON, each with the
-// hosts it concerns. Hashes are kept from one version to the next, so a change costs what changed.
+// hosts it concerns. Units are kept from one version to the next, so only changed ones are serialized and hashed.
 import { createHash } from "node:crypto";
+import { isDeepStrictEqual } from "node:util";
 import { canonicalJson, readWorkload } from "../../agent/api/resource.ts";
 import type { AuthorizationPolicySpec } from "../../agent/api/security.ts";
 import type {
+  CatalogEndpoint,
+  CatalogService,
   ClosedPart,
   MeshSettings,
   ResourceDocument,
   Unit,
   UnitBody,
 } from "../../agent/api/session.ts";
+import { addTo } from "../../agent/base/add-to.ts";
 import type { Vocabulary } from "../../agent/policy/closed/document-reader.ts";
 import type { CatalogView } from "../catalog/catalog.ts";
 import type { HostRecord, MeshState, Position } from "../store/store.ts";
@@ -22,6 +26,7 @@ import {
   secretOf,
 } from "./gateway-secrets.ts";
 import { type ClosedUnit, HostForms } from "./host-forms.ts";
+import { HostView, Segment, SharedSegments } from "./host-view.ts";
 import { MeshFacts, NO_FACTS } from "./mesh-facts.ts";
 import { HostNetworks, networkGateways } from "./network-gateways.ts";
 
@@ -32,10 +37,29 @@ type Scope =
   /** Hosts with a workload in the namespace. */
   | { readonly is: "namespace"; readonly namespace: string };
 
-interface ScopedUnit {
+export interface ScopedUnit {
   readonly unit: Unit;
   readonly scope: Scope;
   readonly resource?: ResourceDocument;
+  /** The host of the service that the unit describes, or whose endpoints it lists. */
+  readonly service?: string;
+  /** It holds the mesh's settings. */
+  readonly isSettings?: true;
+}
+
+/** A version's units by scope, each list in the version's order. */
+interface Scopes {
+  readonly all: readonly ScopedUnit[];
+  readonly byNamespace: ReadonlyMap<string, readonly ScopedUnit[]>;
+  readonly byHost: ReadonlyMap<string, readonly ScopedUnit[]>;
+}
+
+/** What all hosts of one vocabulary have in common. */
+interface Forms {
+  readonly closed: ReadonlyMap<ScopedUnit, ClosedUnit>;
+  readonly segments: Map<string, Segment>;
+  /** By the namespaces that they cover. */
+  readonly shared: Map<string, SharedSegments>;
 }
 
 interface PublicationParts {
@@ -58,7 +82,10 @@ export class Publication {
   readonly #forms: HostForms;
   readonly #secretsOf: () => ReadonlyMap<string, readonly NeededSecret[]>;
   #secrets: ReadonlyMap<string, readonly NeededSecret[]> | undefined;
-  readonly #closed = new WeakMap<Vocabulary, ReadonlyMap<ScopedUnit, ClosedUnit>>();
+  readonly #byVocabulary = new WeakMap<Vocabulary, Forms>();
+  #scopes: Scopes | undefined;
+  #resources: readonly ResourceDocument[] | undefined;
+  #sharedDocuments: readonly ResourceDocument[] | undefined;
 
   constructor(
     position: Position,
@@ -97,50 +124,103 @@ export class Publication {
     return this.#secrets.get(host) ?? [];
   }
 
-  get resources(): ResourceDocument[] {
-    return this.#units.flatMap(({ resource }) => resource ?? []);
+  get resources(): readonly ResourceDocument[] {
+    this.#resources ??= documentsIn(this.#units);
+    return this.#resources;
+  }
+
+  /** The stored documents that every host is sent. */
+  get sharedDocuments(): readonly ResourceDocument[] {
+    this.#sharedDocuments ??= documentsIn(this.#scoped.all);
+    return this.#sharedDocuments;
+  }
+
+  /** The other stored documents that the host is sent. */
+  scopedDocumentsFor(host: string): ResourceDocument[] {
+    return documentsIn(this.#scopedTo(host));
+  }
+
+  workloadsOn(host: string): ResourceDocument[] {
+    return documentsIn(this.#scoped.byHost.get(host) ?? []);
+  }
+
+  /** Whether any host runs a Workload of the namespace. */
+  runs(namespace: string): boolean {
+    return this.#namespacesOf.values().some((namespaces) => namespaces.has(namespace));
+  }
+
+  /** The units that only one of the two versions has. */
+  differenceTo(other: Publication): ScopedUnit[] {
+    const left = new Map(other.#units.map((scoped) => [scoped.unit.hash, scoped]));
+    return [...this.#units.filter(({ unit }) => !left.delete(unit.hash)), ...left.values()];
+  }
+
+  viewFor(host: string): HostView {
+    const { closed, segments, shared } = this.#formsOf(host);
+    const { all, byNamespace, byHost } = this.#scoped;
+    const segmentOf = (key: string, units: readonly ScopedUnit[] = []): Segment =>
+      new Segment(
+        key,
+        asSent(units, closed).map(({ unit }) => unit),
+      );
+    let path = "";
+    let common = shared.get(path) ?? new SharedSegments(segmentOf("*", all));
+    shared.set(path, common);
+    for (const namespace of this.#guardedNamespaces(host)) {
+      const segment = segments.get(namespace) ?? segmentOf(namespace, byNamespace.get(namespace));
+      segments.set(namespace, segment);
+      path += `/${namespace}`;
+      common = shared.get(path) ?? new SharedSegments(segment, common);
+      shared.set(path, common);
+    }
+    return new HostView(common, segmentOf("/own", byHost.get(host)));
   }
 
   /** In the order a manifest lists them. */
   unitsFor(host: string): Unit[] {
-    return this.#scopedTo(host).map(({ unit }) => unit);
+    return this.viewFor(host).units;
   }
 
   /** As the host is sent them. */
   resourcesFor(host: string): ResourceDocument[] {
-    return this.#scopedTo(host).flatMap(({ resource }) => resource ?? []);
+    const units = [...this.#scoped.all, ...this.#scopedTo(host)];
+    return documentsIn(asSent(units, this.#formsOf(host).closed));
   }
 
   /** As they are stored: nothing that the host says about itself changes them. */
   documentsFor(host: string): ResourceDocument[] {
-    return this.#concerning(host).flatMap(({ resource }) => resource ?? []);
+    return [...this.sharedDocuments, ...this.scopedDocumentsFor(host)];
   }
 
   /** Resources that the host cannot enforce as they are, and is sent closed. */
   closedAt(host: string): ClosedPart[] {
-    const closed = this.#closedFor(this.#forms.vocabularyOf(host));
-    if (closed.size === 0) return [];
-    return this.#concerning(host).flatMap((scoped) => closed.get(scoped)?.part ?? []);
-  }
-
-  #scopedTo(host: string): readonly Pick<ScopedUnit, "unit" | "resource">[] {
-    const closed = this.#closedFor(this.#forms.vocabularyOf(host));
-    const concerning = this.#concerning(host);
-    if (closed.size === 0) return concerning;
-    return concerning.flatMap((scoped) => {
-      const form = closed.get(scoped);
-      return form === undefined ? scoped : (form.sent ?? []);
-    });
-  }
-
-  #concerning(host: string): readonly ScopedUnit[] {
     const namespaces = this.#namespacesOf.get(host);
-    return this.#units.filter(({ scope }) => concerns(scope, host, namespaces));
+    return [...this.#formsOf(host).closed].flatMap(([{ scope }, { part }]) =>
+      concerns(scope, host, namespaces) ? part : [],
+    );
   }
 
-  /** Looked for once for all hosts that know the same; nearly always there is none. */
-  #closedFor(vocabulary: Vocabulary): ReadonlyMap<ScopedUnit, ClosedUnit> {
-    const known = this.#closed.get(vocabulary);
+  /** The host's namespaces that have units, sorted. */
+  #guardedNamespaces(host: string): string[] {
+    const { byNamespace } = this.#scoped;
+    return [...(this.#namespacesOf.get(host) ?? [])].filter((one) => byNamespace.has(one)).sort();
+  }
+
+  #scopedTo(host: string): ScopedUnit[] {
+    const { byNamespace, byHost } = this.#scoped;
+    const ofNamespaces = this.#guardedNamespaces(host).flatMap((one) => byNamespace.get(one) ?? []);
+    return [...ofNamespaces, ...(byHost.get(host) ?? [])];
+  }
+
+  get #scoped(): Scopes {
+    this.#scopes ??= scopesOf(this.#units);
+    return this.#scopes;
+  }
+
+  /** Closed forms are looked for once for all hosts that know the same; nearly always there is none. */
+  #formsOf(host: string): Forms {
+    const vocabulary = this.#forms.vocabularyOf(host);
+    const known = this.#byVocabulary.get(vocabulary);
     if (known !== undefined) return known;
     const closed = new Map<ScopedUnit, ClosedUnit>();
     for (const scoped of this.#units) {
@@ -148,9 +228,35 @@ export class Publication {
       const form = resource && this.#forms.closedUnit(unit, resource, vocabulary);
       if (form !== undefined) closed.set(scoped, form);
     }
-    this.#closed.set(vocabulary, closed);
-    return closed;
+    const forms = { closed, segments: new Map(), shared: new Map() };
+    this.#byVocabulary.set(vocabulary, forms);
+    return forms;
   }
+}
+
+type SentUnit = Pick<ScopedUnit, "unit" | "resource">;
+
+const documentsIn = (units: readonly SentUnit[]): ResourceDocument[] =>
+  units.map(({ resource }) => resource).filter((one) => one !== undefined);
+
+const asSent = (units: readonly ScopedUnit[], closed: Forms["closed"]): readonly SentUnit[] =>
+  closed.size === 0
+    ? units
+    : units.flatMap((scoped) => {
+        const form = closed.get(scoped);
+        return form === undefined ? scoped : (form.sent ?? []);
+      });
+
+function scopesOf(units: readonly ScopedUnit[]): Scopes {
+  const all: ScopedUnit[] = [];
+  const [byNamespace, byHost] = [new Map<string, ScopedUnit[]>(), new Map<string, ScopedUnit[]>()];
+  for (const scoped of units) {
+    const { scope } = scoped;
+    if (scope.is === "all") all.push(scoped);
+    else if (scope.is === "namespace") addTo(byNamespace, scope.namespace, scoped);
+    else for (const host of scope.hosts) addTo(byHost, host, scoped);
+  }
+  return { all, byNamespace, byHost };
 }
 
 function concerns(
@@ -168,9 +274,26 @@ function concerns(
   }
 }
 
+const ALL: Scope = { is: "all" };
+
+function unitOf(body: UnitBody): Unit {
+  const text = canonicalJson(body);
+  return { hash: sha256Hex(text), body: text };
+}
+
+/** A service as the last publication had it. */
+interface ServiceUnits {
+  readonly service: CatalogService;
+  readonly endpoints: readonly CatalogEndpoint[];
+  readonly ofService: ScopedUnit;
+  readonly ofEndpoints: ScopedUnit;
+}
+
+/** Its caches are keyed by content, so a publication that is never committed cannot change a later one. */
 export class UnitBook {
-  /** Canonical body -> unit, of the last publication only. */
-  #known = new Map<string, Unit>();
+  /** Documents are immutable, and the stores return the same object until a document changes. */
+  readonly #ofDocuments = new WeakMap<ResourceDocument, ScopedUnit>();
+  #ofServices = new Map<string, ServiceUnits>();
   readonly #forms: HostForms;
 
   constructor(forms: HostForms) {
@@ -179,14 +302,6 @@ export class UnitBook {
 
   /** Pure but for the hashes it keeps. */
   publish(state: MeshState, catalog: CatalogView, mesh: MeshSettings): Publication {
-    const known = new Map<string, Unit>();
-    const unitOf = (body: UnitBody): Unit => {
-      const text = canonicalJson(body);
-      const unit = this.#known.get(text) ?? { hash: sha256Hex(text), body: text };
-      known.set(text, unit);
-      return unit;
-    };
-    const all: Scope = { is: "all" };
     const gateways = gatewayIdentities(state, mesh.trustDomain);
     const between = networkGateways(state);
     const settings = {
@@ -194,23 +309,19 @@ export class UnitBook {
       ...(gateways.length === 0 ? {} : { gateways }),
       ...(between.length === 0 ? {} : { networkGateways: between }),
     };
-    const units: ScopedUnit[] = [{ unit: unitOf({ is: "mesh", mesh: settings }), scope: all }];
-    for (const { document } of state.resources) {
-      units.push({
-        unit: unitOf({ is: "resource", resource: document }),
-        scope: scopeOf(document, mesh.rootNamespace),
-        resource: document,
-      });
-    }
+    const ofMesh = unitOf({ is: "mesh", mesh: settings });
+    const units: ScopedUnit[] = [{ unit: ofMesh, scope: ALL, isSettings: true }];
+    for (const { document } of state.resources) units.push(this.#ofDocument(document, mesh));
     for (const service of catalog.services) {
-      units.push({ unit: unitOf({ is: "service", service }), scope: all });
-      const endpoints = catalog.endpoints.get(service.host) ?? [];
-      const body: UnitBody = { is: "endpoints", service: service.host, endpoints };
-      units.push({ unit: unitOf(body), scope: all });
+      const made = this.#ofService(service, catalog.endpoints.get(service.host) ?? []);
+      units.push(made.ofService, made.ofEndpoints);
     }
+    if (this.#ofServices.size > catalog.services.length)
+      this.#ofServices = new Map(
+        [...this.#ofServices].filter(([host]) => catalog.endpoints.has(host)),
+      );
     const step = stepUnitOf(state.hosts);
-    if (step !== undefined) units.push({ unit: unitOf({ is: "step", step }), scope: all });
-    this.#known = known;
+    if (step !== undefined) units.push({ unit: unitOf({ is: "step", step }), scope: ALL });
     const { epoch, version } = state;
     const facts = () => new MeshFacts(state, catalog, mesh.trustDomain);
     const position = { epoch, version };
@@ -222,6 +333,34 @@ export class UnitBook {
       secretsOf: secrets,
       networks: new HostNetworks(state, between),
     });
+  }
+
+  #ofDocument(resource: ResourceDocument, { rootNamespace }: MeshSettings): ScopedUnit {
+    const known = this.#ofDocuments.get(resource);
+    if (known !== undefined) return known;
+    const unit = unitOf({ is: "resource", resource });
+    const scoped = { unit, scope: scopeOf(resource, rootNamespace), resource };
+    this.#ofDocuments.set(resource, scoped);
+    return scoped;
+  }
+
+  #ofService(service: CatalogService, endpoints: readonly CatalogEndpoint[]): ServiceUnits {
+    const { host } = service;
+    const known = this.#ofServices.get(host);
+    const isSame = known !== undefined && isDeepStrictEqual(known.service, service);
+    const hasSame = known !== undefined && isDeepStrictEqual(known.endpoints, endpoints);
+    if (isSame && hasSame) return known;
+    const scoped = (body: UnitBody) => ({ unit: unitOf(body), scope: ALL, service: host });
+    const made = {
+      service,
+      endpoints,
+      ofService: isSame ? known.ofService : scoped({ is: "service", service }),
+      ofEndpoints: hasSame
+        ? known.ofEndpoints
+        : scoped({ is: "endpoints", service: host, endpoints }),
+    };
+    this.#ofServices.set(host, made);
+    return made;
   }
 }
 

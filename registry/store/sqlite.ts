@@ -2,17 +2,12 @@
 // opens it at a time: EXCLUSIVE locking makes a second server fail at start instead of disagreeing later.
 // node:sqlite is in Bun and Deno alike.
 import { DatabaseSync, type SQLInputValue, type StatementSync } from "node:sqlite";
-import {
-  type DiscoveredService,
-  type DiscoveredTask,
-  serviceKey,
-  taskKey,
-} from "../../agent/api/discovered.ts";
-import type { ResourceDocument } from "../../agent/api/session.ts";
+import { serviceKey, taskKey } from "../../agent/api/discovered.ts";
 import { assert } from "../../agent/base/assert.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { readAuditLine } from "./audit-line.ts";
 import { isRoutine } from "./routine-records.ts";
+import { SqliteState } from "./sqlite-state.ts";
 import type {
   Access,
   AccessChange,
@@ -71,27 +66,12 @@ const OPERATORS_AUDIT = `create table if not exists operators_audit (id integer 
   at_ms integer not null, who text not null, what text not null) strict;`;
 const WHOLE_AUDIT = `(select * from operators_audit where version < (select version from audit order by id limit 1)
   union all select * from audit)`;
-/** An older server may have given the index to another service. */
-const ALL_ALLOCATIONS =
-  "select * from allocation left join allocation_source using (idx, service) order by idx";
-const ALL_DISCOVERED =
-  "select name, record from discovered union all select name, record from source_service order by name";
 
-interface DocumentRow {
-  readonly document: string;
-  readonly revision: number;
-}
 interface RecordRow {
   readonly record: string;
 }
 interface TokenRow extends RecordRow {
   readonly used_at_ms: number | null;
-}
-interface AllocationRow {
-  readonly service: string;
-  readonly idx: number;
-  readonly freed_at_ms: number | null;
-  readonly source: string | null;
 }
 interface AuditRow {
   readonly version: number;
@@ -102,6 +82,7 @@ interface AuditRow {
 
 export class SqliteStore implements Store {
   readonly #db: DatabaseSync;
+  readonly #state: SqliteState;
   /** By their text, of which there are as many as this file writes down. */
   readonly #statements = new Map<string, StatementSync>();
 
@@ -117,6 +98,7 @@ export class SqliteStore implements Store {
     this.#db.exec("pragma journal_mode = wal");
     this.#db.exec("pragma synchronous = full");
     this.#open(config.epoch, config.replaceEpoch === true);
+    this.#state = new SqliteState(this.#db);
   }
 
   #open(epoch: number, replaceEpoch: boolean): void {
@@ -146,27 +128,11 @@ export class SqliteStore implements Store {
   }
 
   state(): Promise<MeshState> {
-    const state = this.#transaction(() => ({
+    return Promise.resolve({
       ...this.#position(),
-      resources: this.#all<DocumentRow>("select document, revision from resource order by key").map(
-        (row) => ({
-          document: JSON.parse(row.document) as ResourceDocument,
-          revision: row.revision,
-        }),
-      ),
-      hosts: this.#all<RecordRow>("select record from host order by name").map(
-        (row) => JSON.parse(row.record) as HostRecord,
-      ),
-      allocations: this.#all<AllocationRow>(ALL_ALLOCATIONS).map(allocationOf),
-      discovered: this.#all<RecordRow>(ALL_DISCOVERED).map(
-        (row) => JSON.parse(row.record) as DiscoveredService,
-      ),
-      tasks: this.#all<RecordRow>("select record from task order by name").map(
-        (row) => JSON.parse(row.record) as DiscoveredTask,
-      ),
+      ...this.#state.read(),
       secrets: this.#secrets(),
-    }));
-    return Promise.resolve(state);
+    });
   }
 
   commit(change: Commit): Promise<Result<Position, "conflict">> {
@@ -454,13 +420,4 @@ const auditRecordOf = ({ version, at_ms: atMs, who, what }: AuditRow): AuditReco
 function tokenOf({ record, used_at_ms: usedAtMs }: TokenRow): TokenRecord {
   const token = JSON.parse(record) as TokenRecord;
   return usedAtMs === null ? token : { ...token, usedAtMs };
-}
-
-function allocationOf(row: AllocationRow): Allocation {
-  const base = {
-    service: row.service,
-    index: row.idx,
-    ...(row.source === null ? {} : { source: row.source }),
-  };
-  return row.freed_at_ms === null ? base : { ...base, freedAtMs: row.freed_at_ms };
 }

@@ -135,13 +135,7 @@ export async function vipOf(name: string, host = SITE.a): Promise<string> {
 export async function declare(name: string, resources: string): Promise<void> {
   const file = `${DIRECTORY}/${name}.yaml`;
   writeFileSync(file, resources);
-  const { version } = JSON.parse(meshctl("apply", "-f", file, "-o", "json")) as { version: number };
-  for (const host of ["a", "b"] as const) {
-    await until(`version ${version} on ${host}`, async () => {
-      const status = await ask<AgentStatus>(host, ADMIN_PATHS.status);
-      return (status?.version ?? 0) >= version;
-    });
-  }
+  meshctl("apply", "-f", file, "--wait");
 }
 
 async function startServer(site: Site): Promise<void> {

@@ -76,9 +76,14 @@ async function happen(world: SimulatedMesh, step: number): Promise<void> {
 
 const isFirst = <T>(value: T, at: number, all: readonly T[]): boolean => all.indexOf(value) === at;
 
+/** An agent that later versions do not concern keeps its own number, so the units decide. */
 const laggards = (world: SimulatedMesh, version: number): string[] =>
   world.agents
-    .filter(({ plane }) => plane?.position.version !== version)
+    .filter(({ host, plane }) => {
+      const latest = world.hub?.latest;
+      const wanted = latest?.unitsFor(host).map(({ hash }) => hash);
+      return latest?.position.version !== version || `${plane?.unitHashes}` !== `${wanted}`;
+    })
     .map(({ host, plane }) => `${host} at ${plane?.position.version}`);
 
 async function run(seed: number): Promise<SimulatedMesh> {

@@ -194,6 +194,8 @@ export class SimulatedAgent {
           const manifest: Manifest | undefined = parseManifest(signed.payload);
           return manifest?.host === this.host ? ok(manifest) : err("not for this host");
         },
+        // Every other agent reads flat manifests only, as an older one does.
+        verifySigned: /[02468]$/.test(this.host) ? async ({ payload }) => ok(payload) : undefined,
         clock,
         timers: clock,
         random,

@@ -1,6 +1,5 @@
 // Step 3: Istio's own YAML moves traffic. Shares over 2,000 pages each, the header exactly, and every agent within a second.
-import { agentStatus, untilAllRun } from "../agents.ts";
-import { HOSTS, HTTP_PORT, hostOf, UID } from "../layout.ts";
+import { HTTP_PORT, hostOf, UID } from "../layout.ts";
 import type { ExampleName } from "../run-directory.ts";
 import {
   type CheckContext,
@@ -68,14 +67,9 @@ async function shiftTraffic(context: CheckContext): Promise<string> {
 export async function applyEverywhere(context: CheckContext, file: ExampleName): Promise<number> {
   const { demo, say } = context;
   say(`applying ${file}`);
-  const before = await Promise.all(HOSTS.map(agentStatus));
-  const next = Math.max(...before.map((one) => one?.version ?? 0)) + 1;
-  const { startedMs, doneMs } = await demo.operator.apply(file);
-  const allMs = await untilAllRun(next, 5_000);
-  const reachedMs = Math.round(allMs - doneMs);
+  const { reachedMs, waitedMs } = await demo.operator.applyAndWait(file);
   within(context, `${file} to reach all agents`, reachedMs, REACHES_ALL_WITHIN_MS);
   // And who sits before the terminal waits no longer than that either, twice over.
-  const waitedMs = Math.round(allMs - startedMs);
   within(context, `${file}, the command's own time included,`, waitedMs, 2 * REACHES_ALL_WITHIN_MS);
   return waitedMs;
 }

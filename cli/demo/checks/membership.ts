@@ -6,13 +6,14 @@ import { grantOf } from "../demo.ts";
 import { type DemoHost, HOSTS, hostNamed, namespaceOf, UID } from "../layout.ts";
 import type { ClaimResult } from "../parts/claim.ts";
 import { partCommand } from "../programs.ts";
+import { until } from "../until.ts";
 import { type CheckContext, holds, type Step } from "./step.ts";
 
 export const membership: Step = {
   number: 1,
-  claim: "five agents joined by token, run the same version, and false claims are refused",
+  claim: "five agents joined by token, are current, and false claims are refused",
   async run(context) {
-    const version = await allRunTheSame();
+    const version = await allAreCurrent(context);
     let certificates = 0;
     for (const host of HOSTS) certificates += await hasItsCertificates(host);
     const refusals = [
@@ -24,17 +25,12 @@ export const membership: Step = {
   },
 };
 
-async function allRunTheSame(): Promise<number> {
+async function allAreCurrent({ demo: { operator } }: CheckContext): Promise<number> {
+  await until("every agent is current", 5_000, () => operator.areAllCurrent());
   const all = await Promise.all(HOSTS.map(agentStatus));
-  const versions = all.map((one) => one?.version);
-  const [first] = versions;
-  holds(
-    first !== undefined && versions.every((one) => one === first),
-    () => `the agents run versions ${versions.map((one) => one ?? "none").join(", ")}`,
-  );
   const away = HOSTS.filter((_, i) => all[i]?.server.isConnected !== true);
   holds(away.length === 0, () => `not connected: ${away.map(({ name }) => name).join(", ")}`);
-  return first ?? 0;
+  return (await operator.status()).version;
 }
 
 /** The host's own and one for each service account it was granted and uses. Returns how many. */

@@ -1,8 +1,8 @@
 // Step 12: the story's first five steps with the mesh's state in a real Consul, and then without that Consul.
 import type { Endpoint } from "../../../agent/policy/clusters.ts";
-import { agentSnapshot, untilAllRun } from "../agents.ts";
+import { agentSnapshot, agentStatus } from "../agents.ts";
 import { runConsul, untilConsulServes } from "../consul.ts";
-import { addressOf, gatewayOf, HTTP_PORT, hostOf, UID } from "../layout.ts";
+import { addressOf, gatewayOf, HOSTS, HTTP_PORT, hostOf, UID } from "../layout.ts";
 import { examplePath } from "../run-directory.ts";
 import { until } from "../until.ts";
 import { authorization } from "./authorization.ts";
@@ -99,7 +99,8 @@ async function withoutConsul(context: CheckContext): Promise<string> {
   const { consul } = demo;
   if (consul === undefined) throw new Error("this demo has no Consul");
   say("Consul is killed");
-  const { version } = await demo.operator.status();
+  const versions = () => Promise.all(HOSTS.map(async (host) => (await agentStatus(host))?.version));
+  const before = await versions();
   await consul.stop("SIGKILL");
   const startedMs = performance.now();
   const refused = await demo.operator.run("apply", "-f", examplePath("strict.yaml"));
@@ -113,12 +114,16 @@ async function withoutConsul(context: CheckContext): Promise<string> {
   const { consulAwaySeconds } = context.effort;
   say(`and stays away for ${consulAwaySeconds} s`);
   await new Promise((resolve) => setTimeout(resolve, consulAwaySeconds * 1_000));
-  await untilAllRun(version, 1_000); // what they had
+  const after = await versions();
+  holds(
+    after.every((version, i) => version !== undefined && version >= (before[i] ?? 0)),
+    () => `without Consul the agents run versions ${after.join(", ")}, before ${before.join(", ")}`,
+  );
   await callFound(context, FOUND);
   say("Consul returns");
   await consul.start();
   await untilConsulServes(demo.lab);
   const reachedMs = await applyEverywhere(context, "permissive.yaml");
   await demo.operator.delete("peerauthentication", "default");
-  return `Consul killed for ${consulAwaySeconds} s: an apply refused after ${refusedMs} ms naming it, all agents kept version ${version}; back: a change in force after ${reachedMs} ms`;
+  return `Consul killed for ${consulAwaySeconds} s: an apply refused after ${refusedMs} ms naming it, all agents kept their versions; back: a change in force after ${reachedMs} ms`;
 }

@@ -1,0 +1,8 @@
+// Maps of lists.
+
+/** Appends the item to the key's list, and begins that list if necessary. */
+export function addTo<K, T>(lists: Map<K, T[]>, key: K, item: T): void {
+  const list = lists.get(key);
+  if (list === undefined) lists.set(key, [item]);
+  else list.push(item);
+}

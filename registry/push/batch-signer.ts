@@ -1,0 +1,49 @@
+// One signature for all statements of one turn of the event loop: the server signs the root of their Merkle tree.
+import type { SignedBatch } from "../../agent/api/deltas.ts";
+import type { SignedManifest } from "../../agent/api/session.ts";
+import type { Clock } from "../../agent/base/clock.ts";
+import { type MerkleTree, merkleTree } from "../../agent/pki/merkle-tree.ts";
+
+export interface ManifestSigner {
+  sign(payload: string): Promise<SignedManifest>;
+}
+
+export interface SignedLeaf extends SignedManifest {
+  readonly proof: readonly string[];
+}
+
+interface Batch {
+  readonly leaves: string[];
+  readonly signed: Promise<readonly [MerkleTree, SignedManifest]>;
+}
+
+export class BatchSigner {
+  readonly #deps: { readonly signer: ManifestSigner; readonly clock: Clock };
+  #open: Batch | undefined;
+
+  constructor(deps: { readonly signer: ManifestSigner; readonly clock: Clock }) {
+    this.#deps = deps;
+  }
+
+  /** Rejects if the signer does. */
+  async sign(leaf: string): Promise<SignedLeaf> {
+    this.#open ??= this.#begin();
+    const index = this.#open.leaves.push(leaf) - 1;
+    const [tree, signed] = await this.#open.signed;
+    return { ...signed, proof: tree.proofOf(index) };
+  }
+
+  #begin(): Batch {
+    const leaves: string[] = [];
+    const signed = Promise.resolve().then(async () => {
+      this.#open = undefined;
+      const tree = merkleTree(leaves);
+      const batch: SignedBatch = {
+        root: tree.root,
+        issuedAtMs: Math.floor(this.#deps.clock.wallMs()),
+      };
+      return [tree, await this.#deps.signer.sign(JSON.stringify(batch))] as const;
+    });
+    return { leaves, signed };
+  }
+}

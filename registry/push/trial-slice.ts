@@ -1,0 +1,225 @@
+// The part of a mesh that a change can affect, so that the trial compile need not cover the rest.
+// Rules find services and each other by name. The slice follows every word of a rule that could be such a name, and so errs towards too much.
+// A change that can affect all services has no slice.
+import { isDeepStrictEqual } from "node:util";
+import {
+  canonicalJson,
+  kindOf,
+  ROOT_NAMESPACE,
+  readWorkload,
+  titleOf,
+} from "../../agent/api/resource.ts";
+import type { CatalogService, ResourceDocument } from "../../agent/api/session.ts";
+import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../../agent/policy/compile/books.ts";
+import { type Labels, labelsHold } from "../../agent/policy/labels.ts";
+import type { Publication, ScopedUnit } from "./units.ts";
+
+/** Kinds that apply to the services they name. */
+const ROUTING: ReadonlySet<string> = new Set([
+  ...["VirtualService", "DestinationRule", "ServiceEntry", "Rollout", "BackendTLSPolicy"],
+  ...["HTTPRoute", "GRPCRoute", "TCPRoute", "TLSRoute", "UDPRoute"],
+]);
+/** Kinds that apply to the Workloads they select. */
+const GUARDING: ReadonlySet<string> = new Set([
+  ...["AuthorizationPolicy", "PeerAuthentication", "RequestAuthentication"],
+  ...["RateLimit", "ConcurrencyLimit", "ProxyConfig"],
+]);
+/** Kinds that agents receive only as Workloads or as endpoints. */
+const MEMBERS: ReadonlySet<string> = new Set([
+  "Workload",
+  "WorkloadEntry",
+  "WorkloadGroup",
+  "TaskWorkload",
+]);
+/** Kinds that rules name, beside services. */
+const NAMED: ReadonlySet<string> = new Set(["VirtualService", "Gateway", "ListenerSet"]);
+const WORKLOADS_PER_HOST_MAX = OUTBOUND_PORT_LAST - OUTBOUND_PORT_FIRST + 1;
+
+export interface Slice {
+  /** Hosts that stand for all. */
+  readonly hosts: readonly string[];
+  hasService(service: CatalogService): boolean;
+  /** Of the documents that all hosts are sent, those in the slice. */
+  sharedOf(all: readonly ResourceDocument[]): ResourceDocument[];
+  /** Of one host's documents, all but the policies that select none of its Workloads. */
+  documentsOf(all: readonly ResourceDocument[]): ResourceDocument[];
+}
+
+export interface SliceInput {
+  /** The units that differ, from both sides. */
+  readonly changed: readonly ScopedUnit[];
+  readonly before: Publication;
+  readonly after: Publication;
+  readonly services: readonly CatalogService[];
+  /** The hosts that a whole trial would compile. */
+  readonly sample: readonly string[];
+  readonly hostsMax: number;
+}
+
+/** Undefined: the change can affect all services. */
+export function sliceOf(input: SliceInput): Slice | undefined {
+  const { changed, after } = input;
+  const documents = changed.flatMap(({ resource }) => resource ?? []);
+  if (changed.some(({ isSettings }) => isSettings) || documents.some(affectsAll)) return undefined;
+  const workloads = documents.filter(({ kind }) => kind === "Workload");
+  const routing = after.resources.filter(({ kind }) => ROUTING.has(kind));
+  // A namespace's private rules are compiled for the first time when it gets its first host.
+  const entered = new Set(
+    workloads.map(namespaceOf).filter((one) => after.runs(one) && !input.before.runs(one)),
+  );
+  const seeds = [...documents, ...routing.filter((one) => entered.has(namespaceOf(one)))];
+  const { labels, rules } = follow(input, seeds, routing);
+  // Each version has its own objects of the same resources.
+  const byName = Map.groupBy([...documents, ...rules], ({ metadata }) => metadata.name);
+  const isAmong = (one: ResourceDocument): boolean =>
+    byName.get(one.metadata.name)?.some((it) => titleOf(it) === titleOf(one)) === true;
+  return {
+    hosts: hostsOf(input, documents, rules),
+    hasService: ({ host }) => labels.has(labelOf(host)),
+    sharedOf: (all) =>
+      all.filter((one) => !ROUTING.has(one.kind) || mentions(one, labels) || isAmong(one)),
+    documentsOf: (all) => {
+      const local = all.filter(({ kind }) => kind === "Workload");
+      return all.filter(
+        (one) => !GUARDING.has(one.kind) || local.some((it) => selects(one, it)) || isAmong(one),
+      );
+    },
+  };
+}
+
+function affectsAll(document: ResourceDocument): boolean {
+  const kind = kindOf(document);
+  if (kind === "Workload") return isGateway(document);
+  return ROUTING.has(kind) ? isWide(document) : !GUARDING.has(kind) && !MEMBERS.has(kind);
+}
+
+/** The first labels of the services in the slice, and the rules that the change can affect. */
+function follow(
+  { changed, after, services }: SliceInput,
+  seeds: readonly ResourceDocument[],
+  routing: readonly ResourceDocument[],
+): { labels: ReadonlySet<string>; rules: ReadonlySet<ResourceDocument> } {
+  const known = new Set(services.map(({ host }) => labelOf(host)));
+  const named = new Set(after.resources.filter(({ kind }) => NAMED.has(kind)).map(nameOf));
+  const allWords = (some: readonly ResourceDocument[]) => some.flatMap((one) => [...wordsOf(one)]);
+  const touched = changed.flatMap(({ service }) => (service ? labelOf(service) : []));
+  const seedRules = seeds.filter(({ kind }) => ROUTING.has(kind) || GUARDING.has(kind));
+  const names = new Set([
+    ...touched,
+    ...seedRules.map(nameOf),
+    ...allWords(seedRules).filter((word) => known.has(word) || named.has(word)),
+  ]);
+  const direct = routing.filter((one) => isWide(one) || mentions(one, names));
+  // Delegates have no hosts: only their parents lead to them.
+  const delegates = new Set(allWords(direct.filter((one) => wordsOf(one).has(DELEGATE))));
+  const rules = [...direct, ...routing.filter((one) => delegates.has(nameOf(one)))];
+  const reached = [...names, ...allWords(rules)].filter((word) => known.has(word));
+  return { labels: new Set([...touched, ...reached]), rules: new Set(rules) };
+}
+
+/** One host for each way in which hosts can differ with respect to the change. */
+function hostsOf(
+  { before, after, sample, hostsMax }: SliceInput,
+  documents: readonly ResourceDocument[],
+  rules: ReadonlySet<ResourceDocument>,
+): string[] {
+  const distinct = (hosts: readonly string[], shapeOf: (workload: ResourceDocument) => string) => {
+    const shape = (host: string) =>
+      [...new Set(after.workloadsOn(host).map(shapeOf))].filter(Boolean).sort().join();
+    return [...Map.groupBy(hosts, shape).values()]
+      .slice(0, hostsMax)
+      .flatMap(([first]) => first ?? []);
+  };
+  const named = documents.flatMap((one) =>
+    one.kind === "Workload" ? readWorkload(one).hosts : [],
+  );
+  const moved = [...new Set(named)].filter(
+    (host) => !isDeepStrictEqual(withoutHosts(before, host), withoutHosts(after, host)),
+  );
+  const guards = documents.filter(({ kind }) => GUARDING.has(kind));
+  const spaces = new Set([...rules].flatMap((one) => [namespaceOf(one), ...wordsOf(one)]));
+  const hasSelectors = [...rules].some(({ spec }) =>
+    Object.hasOwn(spec as object, "workloadSelector"),
+  );
+  const roleOf = (workload: ResourceDocument): string => {
+    const isSeen = spaces.has(namespaceOf(workload));
+    if (isGateway(workload) || (isSeen && hasSelectors)) return titleOf(workload);
+    if (guards.some((one) => appliesTo(one, workload))) return titleOf(workload);
+    return isSeen ? namespaceOf(workload) : "";
+  };
+  const crowded = moved.filter((host) => isCrowded(after.workloadsOn(host)));
+  const all = [
+    ...distinct(crowded, titleOf),
+    ...distinct(moved, titleOf),
+    ...distinct(sample, roleOf),
+  ];
+  return [...new Set(all)];
+}
+
+/** A Workload that gains another host is the same on those that it had. */
+const withoutHosts = (publication: Publication, host: string) =>
+  publication.workloadsOn(host).map((one) => [one.metadata, { ...readWorkload(one), hosts: [] }]);
+
+/** The compiler is likely to refuse these, so such a host is tried even if many others come first. */
+const isCrowded = (workloads: readonly ResourceDocument[]): boolean =>
+  workloads.length > WORKLOADS_PER_HOST_MAX ||
+  new Set(workloads.map((one) => canonicalJson(readWorkload(one).process))).size < workloads.length;
+
+const isGateway = (workload: ResourceDocument): boolean =>
+  readWorkload(workload).process.agent === true;
+
+function selects({ spec }: ResourceDocument, workload: ResourceDocument): boolean {
+  const { selector } = spec as { readonly selector?: { readonly matchLabels?: Labels } };
+  return labelsHold(selector?.matchLabels ?? {}, workload.metadata.labels ?? {});
+}
+
+const appliesTo = (policy: ResourceDocument, workload: ResourceDocument): boolean =>
+  [namespaceOf(workload), ROOT_NAMESPACE].includes(namespaceOf(policy)) &&
+  selects(policy, workload);
+
+/** The rule names services by a wildcard, or picks their endpoints or callers by labels. */
+function isWide({ spec }: ResourceDocument): boolean {
+  const { host, hosts, workloadSelector } = spec as {
+    readonly host?: string;
+    readonly hosts?: readonly string[];
+    readonly workloadSelector?: unknown;
+  };
+  return (
+    workloadSelector !== undefined ||
+    host?.includes("*") === true ||
+    hosts?.some((one) => one.includes("*")) === true
+  );
+}
+
+function mentions(document: ResourceDocument, names: ReadonlySet<string>): boolean {
+  for (const word of wordsOf(document)) if (names.has(word)) return true;
+  return false;
+}
+
+/** Among a rule's words if it has the field `delegate`. No DNS label looks like it. */
+const DELEGATE = "/delegate";
+const words = new WeakMap<ResourceDocument, ReadonlySet<string>>();
+
+/** The first label of the document's name, and of each part between slashes of each text in its spec. */
+function wordsOf(document: ResourceDocument): ReadonlySet<string> {
+  const known = words.get(document);
+  if (known !== undefined) return known;
+  const found = new Set([nameOf(document)]);
+  const visit = (value: unknown): void => {
+    if (typeof value === "string") for (const part of value.split("/")) found.add(labelOf(part));
+    if (typeof value !== "object" || value === null) return;
+    if (Object.hasOwn(value, "delegate")) found.add(DELEGATE);
+    for (const inner of Object.values(value)) visit(inner);
+  };
+  visit(document.spec);
+  words.set(document, found);
+  return found;
+}
+
+function labelOf(name: string): string {
+  const end = name.search(/[.:]/);
+  return (end < 0 ? name : name.slice(0, end)).toLowerCase();
+}
+
+const nameOf = ({ metadata }: ResourceDocument): string => labelOf(metadata.name);
+const namespaceOf = ({ metadata }: ResourceDocument): string => metadata.namespace;

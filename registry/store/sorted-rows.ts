@@ -1,0 +1,35 @@
+// Changes of a table that is an array sorted by key, as the stores return them. Unchanged rows keep their identity, which caches rely on.
+
+/** Up to this many changes, a binary search for each is cheaper than a sort of the whole table. */
+const SEARCHED_CHANGES_MAX = 64;
+
+/** A new array, or `rows` itself if there is no change. Removals come first. */
+export function withRows<T>(
+  rows: readonly T[],
+  keyOf: (row: T) => string,
+  put: readonly T[] = [],
+  remove: readonly string[] = [],
+): readonly T[] {
+  const count = put.length + remove.length;
+  if (count === 0) return rows;
+  if (count > SEARCHED_CHANGES_MAX) {
+    const byKey = new Map(rows.map((row) => [keyOf(row), row]));
+    for (const key of remove) byKey.delete(key);
+    for (const row of put) byKey.set(keyOf(row), row);
+    return [...byKey].sort(([a], [b]) => (a < b ? -1 : 1)).map(([, row]) => row);
+  }
+  const changed = [...rows];
+  const replace = (key: string, ...by: T[]): void => {
+    let [low, high] = [0, changed.length];
+    while (low < high) {
+      const middle = (low + high) >> 1;
+      if (keyOf(changed[middle] as T) < key) low = middle + 1;
+      else high = middle;
+    }
+    const found = changed[low];
+    changed.splice(low, found !== undefined && keyOf(found) === key ? 1 : 0, ...by);
+  };
+  for (const key of remove) replace(key);
+  for (const row of put) replace(keyOf(row), row);
+  return changed;
+}

@@ -1,0 +1,117 @@
+// The embedded store's tables in memory, so that reading the state costs only the rows that changed since the last read.
+// Temporary triggers note each changed key. They belong to this connection, leave the file as it is, and roll back with a transaction.
+import type { DatabaseSync } from "node:sqlite";
+import {
+  type DiscoveredService,
+  type DiscoveredTask,
+  serviceKey,
+  taskKey,
+} from "../../agent/api/discovered.ts";
+import { withRows } from "./sorted-rows.ts";
+import {
+  type Allocation,
+  type HostRecord,
+  keyOf,
+  keyText,
+  type MeshState,
+  type StoredResource,
+} from "./store.ts";
+
+type Row = { readonly [column: string]: unknown };
+
+export class SqliteState {
+  readonly #db: DatabaseSync;
+  readonly #resources: () => readonly StoredResource[];
+  readonly #hosts: () => readonly HostRecord[];
+  readonly #allocations: () => readonly Allocation[];
+  readonly #discovered: () => readonly DiscoveredService[];
+  readonly #tasks: () => readonly DiscoveredTask[];
+
+  /** The tables must exist. */
+  constructor(db: DatabaseSync) {
+    this.#db = db;
+    db.exec("pragma temp_store = memory");
+    this.#resources = this.#mirror(["resource"], "key", resourceOf, ({ document }) =>
+      keyText(keyOf(document)),
+    );
+    this.#hosts = this.#mirror(["host"], "name", recordOf<HostRecord>, ({ name }) => name);
+    this.#allocations = this.#mirror(["allocation"], "idx", allocationOf, ({ index }) =>
+      padded(index),
+    );
+    const services = ["discovered", "source_service"];
+    this.#discovered = this.#mirror(services, "name", recordOf<DiscoveredService>, serviceKey);
+    this.#tasks = this.#mirror(["task"], "name", recordOf<DiscoveredTask>, taskKey);
+  }
+
+  /** Call it outside of transactions. All callers share the rows, and must not modify them. */
+  read(): Omit<MeshState, "epoch" | "version" | "secrets"> {
+    return {
+      resources: this.#resources(),
+      hosts: this.#hosts(),
+      allocations: this.#allocations(),
+      discovered: this.#discovered(),
+      tasks: this.#tasks(),
+    };
+  }
+
+  /** Returns a reader of the tables' rows, sorted by `column`. `keyOfRow` gives that column's value as text. */
+  #mirror<T>(
+    tables: readonly string[],
+    column: string,
+    parse: (row: Row) => T,
+    keyOfRow: (row: T) => string,
+  ): () => readonly T[] {
+    const changed = `changed_${tables[0]}`;
+    this.#db.exec(`create temp table ${changed} (id)`);
+    for (const table of tables) {
+      this.#db.exec(`insert into ${changed} select ${column} from ${table}`);
+      for (const [event, ids] of Object.entries(EVENTS))
+        this.#db.exec(
+          `create temp trigger ${table}_${event} after ${event} on ${table} begin
+             insert into ${changed} values ${ids.map((id) => `(${id}.${column})`).join()}; end`,
+        );
+    }
+    const selects = tables.map(
+      (table) => `select * from ${table} ${JOINS[table] ?? ""} where ${column} in ${changed}`,
+    );
+    const [readIds, readRows, clear] = [
+      this.#db.prepare(`select distinct id from ${changed}`),
+      this.#db.prepare(selects.join(" union all ")),
+      this.#db.prepare(`delete from ${changed}`),
+    ];
+    let rows: readonly T[] = [];
+    return () => {
+      const keys = readIds
+        .all()
+        .map(({ id }) => (typeof id === "number" ? padded(id) : String(id)));
+      if (keys.length === 0) return rows;
+      rows = withRows(rows, keyOfRow, readRows.all().map(parse), keys);
+      clear.run();
+      return rows;
+    };
+  }
+}
+
+/** An older server may have given the index to another service. A source is written only together with its allocation. */
+const JOINS: { readonly [table: string]: string } = {
+  allocation: "left join allocation_source using (idx, service)",
+};
+const EVENTS = { insert: ["new"], update: ["old", "new"], delete: ["old"] };
+
+const padded = (index: number): string => String(index).padStart(10, "0");
+
+const recordOf = <T>({ record }: Row): T => JSON.parse(record as string) as T;
+
+const resourceOf = ({ document, revision }: Row): StoredResource => ({
+  document: JSON.parse(document as string),
+  revision: revision as number,
+});
+
+function allocationOf({ service, idx, freed_at_ms: freedAtMs, source }: Row): Allocation {
+  const held = {
+    service: service as string,
+    index: idx as number,
+    ...(source === null ? {} : { source: source as string }),
+  };
+  return freedAtMs === null ? held : { ...held, freedAtMs: freedAtMs as number };
+}
