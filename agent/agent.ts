@@ -202,7 +202,7 @@ export class Agent {
     });
     this.#moves = new RelayMoves(
       { relaysMax: options.connectionsMax, kept: this.#kept.filter(holdsRelays) },
-      { ...this.#deps, threads: () => this.#threads.all },
+      { ...this.#deps, slots: this.#slots, threads: () => this.#threads.all },
     );
     this.#pool = new GossipPool(
       { hasIpv6: this.#listensIpv6, stateDir: options.stateDir },

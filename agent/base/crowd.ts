@@ -21,6 +21,10 @@ export class Crowd<T> {
     for (const held of [...this.#held.values()]) yield* [...held];
   }
 
+  of(caller: string): Iterable<T> {
+    return this.#held.get(caller) ?? [];
+  }
+
   add(caller: string, one: T): void {
     const held = this.#held.get(caller) ?? new Set();
     this.#held.set(caller, held);

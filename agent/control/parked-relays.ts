@@ -5,9 +5,11 @@
 import type { Timer, Timers } from "../base/clock.ts";
 import { Crowd } from "../base/crowd.ts";
 import { bytesIn, claimKeyOf, type MovedRelay, WAITS_MAX, waitMsOf } from "../base/moved-relay.ts";
+import type { Slots } from "../base/slots.ts";
 
 export interface ParkedRelaysDeps {
   readonly timers: Timers;
+  readonly slots: Pick<Slots, "add">;
   /** False: no thread serves. */
   adopt(relay: MovedRelay): boolean;
   /** Resets its sockets. `reason`: a label of ironmesh_connections_lost_total. */
@@ -19,7 +21,7 @@ export type PassOn = (relays: readonly MovedRelay[]) => "sent" | "full" | "faile
 /** False: the thread that asked has ended. */
 type Answer = (relay: MovedRelay | undefined) => boolean;
 
-/** Of all relays here. Beyond it only those with few bytes are taken. */
+/** Of all relays here. Beyond it the host with the most bytes gives way. Its relays with few bytes are taken up to twice as much. */
 export const PARKED_BYTES_MAX = 256 << 20;
 const FEW_BYTES = 131_072;
 /** A request to resume may overtake its relay, which another thread or the old process is still parking. */
@@ -43,6 +45,7 @@ export class ParkedRelays {
   readonly #claims = new Map<string, { readonly answer: Answer; readonly limit: Timer }>();
   /** Relays that were claimed while others waited, by the host that calls. */
   readonly #progress = new Map<string, number>();
+  readonly #bytesOf = new Map<string, number>();
   #bytes = 0;
   #state: "holding" | "serving" | PassOn = "holding";
   #retry: Timer | undefined;
@@ -59,9 +62,7 @@ export class ParkedRelays {
   add(relay: MovedRelay): void {
     const key = claimKeyOf(relay);
     if (this.#state === "serving" && this.#give(relay, key)) return;
-    const bytes = bytesIn(relay);
-    const isTooLarge = bytes > FEW_BYTES && this.#bytes + bytes > PARKED_BYTES_MAX;
-    if (isTooLarge || (key !== undefined && this.#byKey.has(key))) {
+    if ((key !== undefined && this.#byKey.has(key)) || !this.#makeRoomForBytes(relay)) {
       this.#deps.drop(relay, "overflow");
       return;
     }
@@ -71,8 +72,39 @@ export class ParkedRelays {
     this.#wait(parked, WAITS_MAX);
     this.#all.add(callerOf(relay), parked);
     if (key !== undefined) this.#byKey.set(key, parked);
-    this.#bytes += bytes;
+    this.#count(relay, 1);
     if (key === undefined || this.#state !== "serving") this.#flushAfter(0);
+  }
+
+  #makeRoomForBytes(relay: MovedRelay): boolean {
+    const bytes = bytesIn(relay);
+    const own = (this.#bytesOf.get(callerOf(relay)) ?? 0) + bytes;
+    while (bytes > 0 && this.#bytes + bytes > PARKED_BYTES_MAX) {
+      const loser = this.#largestOfHostAbove(own);
+      if (loser === undefined)
+        return bytes <= FEW_BYTES && this.#bytes + bytes <= 2 * PARKED_BYTES_MAX;
+      this.#drop(loser, "overflow");
+    }
+    return true;
+  }
+
+  /** The largest relay of the host with the most bytes. Undefined: no host has more than `bytes`. */
+  #largestOfHostAbove(bytes: number): Parked | undefined {
+    let [host, most] = ["", bytes];
+    for (const [one, held] of this.#bytesOf) if (held > most) [host, most] = [one, held];
+    let largest: Parked | undefined;
+    for (const parked of most > bytes ? this.#all.of(host) : [])
+      if (largest === undefined || bytesIn(parked.relay) > bytesIn(largest.relay)) largest = parked;
+    return largest;
+  }
+
+  #count(relay: MovedRelay, sign: 1 | -1): void {
+    const [host, bytes] = [callerOf(relay), sign * bytesIn(relay)];
+    const held = (this.#bytesOf.get(host) ?? 0) + bytes;
+    if (held === 0) this.#bytesOf.delete(host);
+    else this.#bytesOf.set(host, held);
+    this.#bytes += bytes;
+    for (const slot of relay.slots ?? []) this.#deps.slots.add(slot, sign);
   }
 
   #wait(parked: Parked, times: number): void {
@@ -172,7 +204,7 @@ export class ParkedRelays {
     parked.limit?.cancel();
     this.#all.delete(callerOf(parked.relay), parked);
     if (parked.key !== undefined) this.#byKey.delete(parked.key);
-    this.#bytes -= bytesIn(parked.relay);
+    this.#count(parked.relay, -1);
     if (this.size === 0) this.#progress.clear();
   }
 }

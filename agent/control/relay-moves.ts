@@ -3,6 +3,7 @@
 import { type Clock, SLACK_MS, type Timer, type Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import { type MovedRelay, withoutBytes } from "../base/moved-relay.ts";
+import type { Slots } from "../base/slots.ts";
 import type { KeptDescriptor, Notifier } from "../os/notify.ts";
 import { PARCEL_FORMAT, Parcels, STORED_PARCEL } from "../os/parcels.ts";
 import type { MovingFromThread, MovingToThread } from "./moving-messages.ts";
@@ -20,6 +21,7 @@ export interface RelayMovesDeps {
   readonly clock: Pick<Clock, "nowMs">;
   readonly timers: Timers;
   readonly log: Log;
+  readonly slots: Slots;
   threads(): readonly MovingThread[];
 }
 
@@ -59,6 +61,7 @@ export class RelayMoves {
       { relaysMax },
       {
         timers: deps.timers,
+        slots: deps.slots,
         adopt: (relay) => this.#adopt(relay),
         drop: (relay, reason) => {
           this.#parcels.reset(relay);

@@ -222,7 +222,11 @@ function piecesOf(relays: readonly MovedRelay[]): readonly Uint8Array[] {
     bytes.push(one.unsent, one.unread);
     return { ...one, unsent: one.unsent.length, unread: one.unread.length };
   };
-  const written = relays.map((relay) => ({ ...relay, down: side(relay.down), up: side(relay.up) }));
+  const written = relays.map(({ slots: _, ...relay }) => ({
+    ...relay,
+    down: side(relay.down),
+    up: side(relay.up),
+  }));
   const text = Buffer.from(JSON.stringify({ format: PARCEL_FORMAT, relays: written }));
   const length = Buffer.alloc(LENGTH_BYTES);
   length.writeUInt32BE(text.length);

@@ -240,6 +240,10 @@ class InboundTcp implements RelayHooks {
     return { is: "inbound", arrival, identity, heard };
   }
 
+  get limitSlot(): number | undefined {
+    return this.#claimed?.view.slots?.connections;
+  }
+
   get life(): ConnectionLife {
     return this.#inbound.at.port.pool?.limits ?? {};
   }

@@ -284,6 +284,10 @@ class OutboundTcp implements RelayHooks {
     this.#record(carriedBy(moved));
   }
 
+  get limitSlot(): number | undefined {
+    return this.#way.cluster.view.slots?.connections;
+  }
+
   facts(): OutboundTcpFacts {
     const { outboundPort, identity } = this.#client;
     const { view } = this.#way.cluster;

@@ -1,6 +1,13 @@
 // Relays that move between processes, case by case. test/simulation/resumption.test.ts mixes the cases at random.
 import { describe, expect, test } from "bun:test";
-import { CLIENT_ID, SERVER_ID, SERVER_NAME } from "../../test/support/mesh-fixture.ts";
+import {
+  CLIENT_ID,
+  endpoint,
+  SERVER_ID,
+  SERVER_NAME,
+  serverWith,
+  snapshot,
+} from "../../test/support/mesh-fixture.ts";
 import type { MovingHost } from "../../test/support/moving-host.ts";
 import { type Kind, MovingMesh, type Pair } from "../../test/support/moving-mesh.ts";
 import { TextEnd } from "../../test/support/text-stream.ts";
@@ -211,10 +218,8 @@ describe("a hostile member", () => {
     },
   );
 
-  test("that pauses its links and never comes back holds a bounded number of them, for a bounded time", () => {
-    const mesh = meshFor("mesh");
-    mesh.called.parkedMax = 4;
-    mesh.called.upgrade();
+  /** It opens ten links and pauses each. Returns how many connections the app has. */
+  function pauseTen(mesh: MovingMesh): () => number {
     const apps: TextEnd[] = [];
     mesh.fabric.host("10.0.0.2").listen(8080, (stream) => apps.push(new TextEnd().attach(stream)));
     const to = { address: "10.0.0.2", port: 15008, serverName: SERVER_NAME, peers: [SERVER_ID] };
@@ -233,8 +238,33 @@ describe("a hostile member", () => {
         ]),
       );
     }
-    const open = (): number => apps.filter(({ closed }) => closed === undefined).length;
     mesh.pass(100);
+    return () => apps.filter(({ closed }) => closed === undefined).length;
+  }
+
+  test("cannot exceed the agent's connection limit by pausing its links", () => {
+    const mesh = new MovingMesh({ config: { connectionsMax: 3 } });
+    expect(pauseTen(mesh)()).toBeLessThan(5); // the limit and its reserve
+    mesh.pass(20_000);
+    expect(mesh.called.threads[0]?.slots.read(0)).toBe(0);
+  });
+
+  test("cannot exceed an app's maxConnections by pausing its links", () => {
+    const mesh = meshFor("mesh");
+    const { slots } = endpoint(0);
+    const limited = { connections: 10, pending: 11, requests: 12, retries: 13 };
+    const pool = { limits: { maxConnections: 2 }, slots: limited, endpoint: slots };
+    mesh.called.swap(snapshot("10.0.0.2", serverWith({ protocol: "tcp", pool })));
+    expect(pauseTen(mesh)()).toBe(2);
+    mesh.pass(20_000);
+    expect(mesh.called.threads[0]?.slots.read(limited.connections)).toBe(0);
+  });
+
+  test("that pauses its links and never comes back holds a bounded number of them, for a bounded time", () => {
+    const mesh = meshFor("mesh");
+    mesh.called.parkedMax = 4;
+    mesh.called.upgrade();
+    const open = pauseTen(mesh);
     expect(open()).toBe(4);
     mesh.pass(20_000);
     expect(open()).toBe(0);

@@ -7,6 +7,7 @@ import {
   type OriginalDestination,
   type Stream,
 } from "../../agent/base/net.ts";
+import { SharedSlots } from "../../agent/base/slots.ts";
 import { ParkedRelays } from "../../agent/control/parked-relays.ts";
 import type { Snapshot } from "../../agent/policy/snapshot.ts";
 import type { MemoryFabric } from "./memory-network.ts";
@@ -30,10 +31,12 @@ class AgentProcess {
   constructor(host: MovingHost) {
     this.#host = host;
     const { fabric, address, options, bugs } = host;
+    const slots = new SharedSlots(new ArrayBuffer(4096));
     this.parked = new ParkedRelays(
       { relaysMax: host.parkedMax },
       {
         timers: { after: (ms, task) => fabric.clock.after(ms, () => this.#isDead || task()) },
+        slots,
         adopt: (relay) => {
           this.post(() => this.anyThread.mover?.adopt(relay));
           return true;
@@ -45,7 +48,9 @@ class AgentProcess {
       },
     );
     const process = this.#deps();
-    this.threads = [0, 1].map(() => new Host(fabric, address, { ...options, process }, bugs));
+    this.threads = [0, 1].map(
+      () => new Host(fabric, address, { ...options, slots, process }, bugs),
+    );
     for (const { plane } of this.threads) plane.swap(host.snapshot);
     this.parked.serve();
   }

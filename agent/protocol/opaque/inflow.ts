@@ -2,15 +2,13 @@
 // wait behind data, so a link that stays stalled sends `stop` and reads what is under way into a backlog. It sends `go` once that is empty.
 import { concat } from "../../base/bytes.ts";
 import { EDIT_ROOM } from "../../base/net.ts";
+import type { Backlogs } from "./backlogs.ts";
 import { CONTROL } from "./control-frame.ts";
 import type { Wire } from "./wire.ts";
 
 const BLOCK_BYTES = 16_384;
 /** More than the socket buffers of both hosts hold with Linux's defaults (tcp_wmem 4 MiB, tcp_rmem 6 MiB). */
 export const BACKLOG_BYTES_MAX = 32 << 20;
-/** Backlogs of a thread: for stalled links, and for links that are about to move. Beyond it connections are not read. */
-export const STALLED_BYTES_MAX = 64 << 20;
-const PAUSING_BYTES_MAX = 256 << 20;
 /** A link that receives less between two looks counts as stalled. */
 const SLOW_BYTES = 1 << 20;
 
@@ -18,8 +16,7 @@ const SLOW_BYTES = 1 << 20;
 export const stageForBacklog = (): Uint8Array => new Uint8Array(BLOCK_BYTES + EDIT_ROOM);
 
 export interface InflowDeps {
-  /** Bytes in all backlogs of the thread. */
-  readonly backlogs: { bytes: number };
+  readonly backlogs: Backlogs;
   backlogStage(): Uint8Array;
   soon(task: () => void): void;
   /** Calls look() twice a second, until that returns false. */
@@ -28,6 +25,7 @@ export interface InflowDeps {
 
 export interface InflowOwner {
   readonly wire: Wire | undefined;
+  readonly peerAddress: string;
   show(bytes: Uint8Array, start: number, end: number): void;
   /** Everything was shown, and the owner takes more. */
   onCaughtUp(): void;
@@ -95,7 +93,7 @@ export class Inflow {
         this.#blocks ??= [];
         this.#blocks.push(last);
         this.#lastBytes = 0;
-        this.#deps.backlogs.bytes += BLOCK_BYTES;
+        this.#count(1);
       }
       const part = bytes.subarray(at, at + BLOCK_BYTES - this.#lastBytes);
       last.set(part, this.#lastBytes);
@@ -113,7 +111,7 @@ export class Inflow {
   }
 
   clear(): void {
-    this.#deps.backlogs.bytes -= (this.#blocks?.length ?? 0) * BLOCK_BYTES;
+    this.#count(-(this.#blocks?.length ?? 0));
     this.#blocks = undefined;
   }
 
@@ -146,8 +144,13 @@ export class Inflow {
 
   #hasRoom({ isPausing }: Wire): boolean {
     const own = (this.#blocks?.length ?? 0) * BLOCK_BYTES;
-    const allMax = isPausing ? PAUSING_BYTES_MAX : STALLED_BYTES_MAX;
-    return own < BACKLOG_BYTES_MAX && this.#deps.backlogs.bytes < allMax;
+    return (
+      own < BACKLOG_BYTES_MAX && this.#deps.backlogs.hasRoom(this.#owner.peerAddress, isPausing)
+    );
+  }
+
+  #count(blocks: number): void {
+    this.#deps.backlogs.add(this.#owner.peerAddress, blocks * BLOCK_BYTES);
   }
 
   #catchUp(): void {
@@ -155,7 +158,7 @@ export class Inflow {
       const length = this.#blocks.length === 1 ? this.#lastBytes : BLOCK_BYTES;
       const stage = this.#deps.backlogStage();
       stage.set(this.#blocks.shift() as Uint8Array);
-      this.#deps.backlogs.bytes -= BLOCK_BYTES;
+      this.#count(-1);
       if (this.#blocks.length === 0) this.#blocks = undefined;
       this.#owner.show(stage, 0, length);
     }

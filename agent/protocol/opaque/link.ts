@@ -41,8 +41,8 @@ export class Link implements MovableStream, WireEvents {
   owner: LinkOwner | undefined;
   wire: Wire | undefined;
   readonly mesh: MeshPeer;
-  peerAddress: string;
-  peerPort: number;
+  readonly peerAddress: string;
+  readonly peerPort: number;
   readonly #target: MeshTarget | undefined;
   readonly #deps: LinkDeps;
   readonly #inflow: Inflow;

@@ -3,6 +3,7 @@ import type { Timer, Timers } from "../../base/clock.ts";
 import { Crowd } from "../../base/crowd.ts";
 import { claimKey, type MovedLink } from "../../base/moved-relay.ts";
 import type { MeshPeer, MeshTarget, Network, Stream } from "../../base/net.ts";
+import { Backlogs } from "./backlogs.ts";
 import { CONTROL, ID_BYTES, type Resume, readId, readResume } from "./control-frame.ts";
 import { type Inflow, stageForBacklog } from "./inflow.ts";
 import { Link, type LinkDeps } from "./link.ts";
@@ -47,7 +48,7 @@ export class Links {
     let backlogStage: Uint8Array | undefined;
     this.#deps = {
       ...deps,
-      backlogs: { bytes: 0 },
+      backlogs: new Backlogs(),
       progress: new Map(),
       stage: () => (stage ??= stageForOpaque()),
       backlogStage: () => (backlogStage ??= stageForBacklog()),

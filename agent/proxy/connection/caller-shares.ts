@@ -115,6 +115,11 @@ export class CallerShares {
     return node;
   }
 
+  /** The slots that count a connection of this caller. */
+  slotsOf(caller: Share | undefined): number[] {
+    return caller === undefined ? [] : [(caller as Node).slot, ...this.slotsOf(caller.parent)];
+  }
+
   /** Half of the connections are in use. */
   get isScarce(): boolean {
     return this.#held(this.#root) * 2 >= this.#config.connectionsMax;

@@ -21,6 +21,8 @@ export interface RelayHooks {
   ended(relay: Relay): void;
   /** See MovedRelay.facts. Absent: it cannot move. */
   facts?: (() => unknown) | undefined;
+  /** The shared slot that counts it under `maxConnections`. */
+  readonly limitSlot?: number | undefined;
   /** The dial came to nothing: where to try next, or undefined. */
   connectFailed?(code: string): DialTarget | undefined;
   connected?(): void;
@@ -161,15 +163,16 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
 
   park(): void {
     const [down, up] = [this.#down.movable, this.#up.movable];
-    const { moves } = this.#context;
+    const { moves, shares, open } = this.#context;
     if (down === undefined || up === undefined || moves === undefined) {
       this.cut();
       return;
     }
     const moved = this.#record(this.#down.moveOut(down), this.#up.moveOut(up));
+    const slots = shares.slotsOf(open.callerOf(this)).concat(this.#hooks.limitSlot ?? []);
     this.hasMoved = true;
     this.#over();
-    moves.park(moved);
+    moves.park({ ...moved, slots });
   }
 
   describeKept(): MovedRelay | "later" | "never" {

@@ -1,0 +1,34 @@
+import { expect, test } from "bun:test";
+import { Backlogs, PAUSING_BYTES_MAX, STALLED_BYTES_MAX } from "./backlogs.ts";
+
+const STEP = 1 << 16;
+/** What the socket buffers of two hosts hold. */
+const LINK_BYTES = 10 << 20;
+
+function fill(backlogs: Backlogs, host: string, isPausing: boolean): number {
+  let bytes = 0;
+  for (; backlogs.hasRoom(host, isPausing); bytes += STEP) backlogs.add(host, STEP);
+  return bytes;
+}
+
+test.each([false, true])(
+  "a host that takes all it can (pausing: %p) leaves room for others",
+  (isPausing) => {
+    const backlogs = new Backlogs();
+    const taken = fill(backlogs, "hostile", isPausing);
+    expect(fill(backlogs, "stalled", false)).toBeGreaterThan(LINK_BYTES);
+    backlogs.add("hostile", -taken);
+    expect(backlogs.hasRoom("stalled", false)).toBe(true);
+    fill(backlogs, "hostile", isPausing);
+    expect(fill(backlogs, "moving", true)).toBeGreaterThan(3 * LINK_BYTES);
+  },
+);
+
+test.each([
+  [false, STALLED_BYTES_MAX],
+  [true, PAUSING_BYTES_MAX],
+])("many hosts together (pausing: %p) keep the bound", (isPausing, max) => {
+  const backlogs = new Backlogs();
+  for (let host = 0; host < 100; host++) fill(backlogs, `${host}`, isPausing);
+  expect(backlogs.bytes).toBeLessThanOrEqual(max);
+});
