@@ -13,6 +13,7 @@ import { ContainerWatch } from "./control/container-watch.ts";
 import { type Control, startControl } from "./control/control.ts";
 import { DataThreads } from "./control/data-threads.ts";
 import { ExplainDesk } from "./control/explain-desk.ts";
+import { type Generations, makeGenerations } from "./control/generations.ts";
 import { GossipPool } from "./control/gossip-pool.ts";
 import { HostNamesWatch } from "./control/host-names.ts";
 import { HostRedirect } from "./control/host-redirect.ts";
@@ -41,7 +42,7 @@ import { readHostResolvers } from "./os/host-resolvers.ts";
 import { ownersOfHost } from "./os/host-users.ts";
 import { closeLeftBehind, type LeftBehind } from "./os/left-behind.ts";
 import { endListeners, storedName, threadOf } from "./os/listener-names.ts";
-import { MemoryTidy, shrinkHeap } from "./os/memory.ts";
+import { MemoryTidy, offerToOomKiller, shrinkHeap } from "./os/memory.ts";
 import { NetworkNamespaces } from "./os/network-namespaces.ts";
 import { type KeptDescriptor, managerWords, Notifier, type ServiceManager } from "./os/notify.ts";
 import { hostRunner } from "./os/redirect/runner.ts";
@@ -50,6 +51,7 @@ import { startThread } from "./os/thread.ts";
 import { isUnitStopping } from "./os/unit-job.ts";
 import type { Snapshot } from "./policy/snapshot.ts";
 import {
+  CALLER_SLOTS,
   namesConfig,
   SLOT_FIRST,
   SLOTS,
@@ -106,6 +108,7 @@ export class Agent {
   readonly #upgrade: Upgrade;
   readonly #builds: BuildSwitch;
   readonly #moves: RelayMoves;
+  readonly #generations: Generations;
   #control: Control | undefined;
   readonly #tidy: MemoryTidy;
   #pages: FilePages | undefined;
@@ -125,7 +128,7 @@ export class Agent {
 
   constructor(options: AgentOptions, manager: ServiceManager) {
     this.#options = options;
-    this.#setup = new ThreadSetup(options, this.#random);
+    this.#setup = new ThreadSetup(options, this.#random, this.#predecessor?.seed);
     this.#slots = this.#setup.slots;
     this.#manager = manager;
     const { notifySocket } = manager;
@@ -156,7 +159,7 @@ export class Agent {
       hostAddresses,
       onChange: (names) => {
         this.#threads.useHostNames(namesConfig(names));
-        void this.#redirect.useResolvers(names.captured);
+        if (!this.#upgrade.isDone) void this.#redirect.useResolvers(names.captured);
       },
     });
     this.#names = new NameBoard({
@@ -169,7 +172,7 @@ export class Agent {
     });
     this.#issuerKeys = new IssuerKeyBoard({
       ...this.#deps,
-      store: issuerKeyStore(options.stateDir),
+      store: issuerKeyStore(options.stateDir, () => !this.#upgrade.isDone),
       fetch: async (url, timeoutMs) => {
         const { fetchIssuerKeys } = await import("./control/fetch-issuer-keys.ts"); // few hosts need it
         const { plane, client } = this.#control ?? {};
@@ -188,8 +191,10 @@ export class Agent {
       onHostLost: (host) => this.#pool.lose(host),
       onHeartbeatNews: (news) => this.#pool.hearHeartbeats(news),
       onHostChanged: () => {
-        this.#taskNetworks.look();
-        this.#redirect.hostChanged();
+        if (!this.#upgrade.isDone) {
+          this.#taskNetworks.look();
+          this.#redirect.hostChanged();
+        }
         this.#taken.hostChanged();
         this.#hostNames.look();
       },
@@ -255,6 +260,12 @@ export class Agent {
         (await this.#control?.client.post("/v1/readiness", request)) ??
         err({ is: "unreachable", reason: "this agent has just started" }),
     });
+    this.#generations = makeGenerations(options, {
+      ...{ ...this.#deps, threads: this.#threads, slots: this.#slots, callerSlots: CALLER_SLOTS },
+      control: () => this.#control,
+      build: () => this.#builds.running ?? AGENT_VERSION,
+      isManaged: notifySocket !== undefined,
+    });
     this.#life = this.#makeLife();
     this.#upgrade = this.#makeUpgrade();
     this.#builds = this.#makeBuildSwitch();
@@ -286,6 +297,7 @@ export class Agent {
         start: (target) => this.#upgrade.run(target),
         signal: signalProcess,
         trouble: () => troubleOf(this.#status()),
+        refusal: () => this.#generations.older.refusal,
       },
     );
   }
@@ -300,13 +312,21 @@ export class Agent {
         pause: () => this.#pause(),
         resume: () => this.#resume(),
         release: (pid) => {
-          this.#tidy.stop();
+          this.#generations.older.detach("replaced");
+          this.#generations.own.begin();
           this.#life.end();
           this.#notifier?.tell([`MAINPID=${pid}`]);
           this.#redirect.handOver();
           this.#windows.giveAway();
         },
         drain: (limitMs) => this.#moves.handOver(() => this.#threads.handOver(limitMs)),
+        shrink: () => {
+          this.#threads.shrink();
+          this.#containers.stop();
+          this.#taskNetworks.stop();
+          this.#tidy.soon();
+          offerToOomKiller();
+        },
         wait: (ms) => new Promise((resolve) => this.#timers.after(ms, resolve)),
         log: this.#log,
       },
@@ -322,6 +342,7 @@ export class Agent {
     let takesRelays = false;
     const options = {
       withinMs,
+      seed: this.#setup.seed,
       env: managerWords(this.#manager), // taken out of the environment: they are the successor's too
       onTakesRelays: () => {
         takesRelays = true;
@@ -341,7 +362,15 @@ export class Agent {
 
   /** Resolves when a successor took over and the last connection of this process has ended. */
   get replaced(): Promise<void> {
-    return this.#builds.until(this.#upgrade.over);
+    const { own } = this.#generations;
+    return this.#builds
+      .until(Promise.race([this.#upgrade.over, own.abandoned]))
+      .then(() => own.close());
+  }
+
+  /** Resolves in an old process when the serving agent stops. */
+  get toldToStop(): Promise<void> {
+    return this.#generations.own.stopped;
   }
 
   /** Throws, in words for the operator, when it cannot. */
@@ -359,7 +388,7 @@ export class Agent {
     const { stateDir, workers } = this.#options;
     // A predecessor answers until we serve.
     if (this.#predecessor === undefined) this.#windows.open();
-    if (this.#predecessor === undefined) this.#builds.begin();
+    if (this.#predecessor === undefined) this.#lead();
     const most = workers > 0 ? workers : await this.#threadCount.read(availableParallelism());
     this.#startThreads(most, workers === 0 && most > 1);
     void this.#pool.list.recall(); // so that the hello can name it
@@ -373,7 +402,7 @@ export class Agent {
         clearSlots: (slots) => {
           for (const slot of slots) this.#slots.write(slot, 0);
         },
-        series: () => this.#threads.growingSeries,
+        series: () => [...this.#threads.growingSeries, ...this.#generations.older.series],
         slots: this.#slots,
         pool: this.#pool.list,
         explain: (id) => this.#desk.explain(id),
@@ -409,10 +438,13 @@ export class Agent {
     this.#taken.stop();
     this.#probes.stop();
     this.#redirect.pause();
+    this.#generations.own.open();
     await Promise.all([this.#control?.stop(), this.#pool.pause()]);
   }
 
   #resume(): void {
+    void this.#generations.own.close();
+    this.#generations.older.attach();
     this.#redirect.resume();
     this.#threads.resume();
     void this.#taken.follow();
@@ -433,7 +465,9 @@ export class Agent {
 
   /** The runtime closes its own sockets with their thread; the manager's copies of them would let connections hang. */
   #closeLeftBehind(left: LeftBehind, sets: readonly number[]): void {
-    for (const set of sets) this.#notifier?.tell(["FDSTOREREMOVE=1", `FDNAME=${storedName(set)}`]);
+    // After an upgrade these listeners are the successor's.
+    for (const set of this.#upgrade.isDone ? [] : sets)
+      this.#notifier?.tell(["FDSTOREREMOVE=1", `FDNAME=${storedName(set)}`]);
     closeLeftBehind(left);
   }
 
@@ -441,6 +475,7 @@ export class Agent {
     this.#held = new Set(keys.identities.map((key) => key.identity));
     this.#tidy.soon();
     if (keys.identities.length > 0) this.#threads.setKeys(keys);
+    this.#generations.older.publish();
     this.#waiters.wake();
   }
 
@@ -448,17 +483,16 @@ export class Agent {
   async #serve(snapshot: Snapshot): Promise<void> {
     const { epoch, version, workloads } = snapshot;
     this.#tidy.soon();
+    this.#generations.older.publish();
+    if (this.#upgrade.isDone) return this.#tellThreads(snapshot);
     await this.#waiters.until(KEYS_WAIT_MS, () =>
       workloads.every((one) => this.#held.has(one.identity)),
     );
     await this.#threadCount.keep(snapshot.dataThreads);
-    this.#pool.useSnapshot(snapshot);
-    this.#names.follow(snapshot);
-    this.#issuerKeys.follow(snapshot);
     this.#containers.follow(snapshot);
     this.#taskNetworks.follow(snapshot);
     this.#probes.follow(snapshot);
-    this.#threads.setSnapshot(this.#taken.begin(snapshot));
+    this.#tellThreads(snapshot);
     await this.#waiters.until(
       THREADS_WAIT_MS,
       () => this.#serving?.epoch === epoch && this.#serving.version === version,
@@ -471,6 +505,14 @@ export class Agent {
     if (this.#isReady && this.#predecessor !== undefined) await this.#succeed(this.#predecessor);
   }
 
+  /** An old process does only this much with a version. */
+  #tellThreads(snapshot: Snapshot): void {
+    this.#pool.useSnapshot(snapshot);
+    this.#names.follow(snapshot);
+    this.#issuerKeys.follow(snapshot);
+    this.#threads.setSnapshot(this.#taken.begin(snapshot));
+  }
+
   /** Everything is in place: from here on this process is the host's agent. */
   async #succeed(predecessor: Predecessor): Promise<void> {
     this.#windows.open(predecessor.sockets);
@@ -478,7 +520,12 @@ export class Agent {
     this.#predecessor = undefined;
     predecessor.tellServing(this.#moves.hasInbox);
     this.#moves.succeed();
+    this.#lead();
+  }
+
+  #lead(): void {
     this.#builds.begin();
+    this.#generations.older.attach();
   }
 
   get #isReady(): boolean {
@@ -503,7 +550,7 @@ export class Agent {
         members: this.#pool.members,
       }),
       names: () => this.#names.names,
-      metrics: () => renderPrometheus(this.#threads.series),
+      metrics: () => renderPrometheus([...this.#threads.series, ...this.#generations.older.series]),
       isReady: () => this.#isReady,
       setAccessLog: (mode) => this.#threads.setAccessLog(mode),
       fault: (thread, kind) => {
@@ -536,6 +583,8 @@ export class Agent {
       workersMax: this.#threads.most,
       threadsReplaced: this.#threads.restarts,
       openConnections: this.#slots.read(0),
+      oldProcesses: this.#generations.older.status,
+      upgradeRefusal: this.#generations.older.refusal,
       io: this.#threads.usesUring ? "io_uring" : "epoll",
       redirect: {
         ...redirect,
@@ -557,6 +606,7 @@ export class Agent {
 
   /** The redirect stays: it is what keeps traffic from going in plaintext while the agent is away. */
   async stop(): Promise<void> {
+    this.#generations.older.detach("stop");
     const store = await this.#storeForRestart();
     this.#tidy.stop();
     this.#taken.stop();
@@ -580,6 +630,7 @@ export class Agent {
     await Promise.all([ended, this.#control?.stop()]);
     this.#life.end();
     this.#windows.close();
+    await this.#generations.own.close();
     await this.#threads.stop();
     await this.#pool.stop();
   }

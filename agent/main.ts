@@ -10,7 +10,8 @@ export async function runAgent(options: AgentOptions): Promise<void> {
   const told = new Promise<void>((resolve) => {
     for (const signal of ["SIGTERM", "SIGINT"] as const) process.once(signal, () => resolve());
   });
-  const ended = await Promise.race([told, agent.unable, agent.replaced.then(() => "replaced")]);
+  const replaced = agent.replaced.then(() => "replaced");
+  const ended = await Promise.race([told, agent.toldToStop, agent.unable, replaced]);
   if (ended !== "replaced") await agent.stop();
   process.exit(0);
 }

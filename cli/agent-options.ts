@@ -36,6 +36,7 @@ export interface AgentOptions {
   };
   readonly drainTimeoutMs: number;
   readonly upgradeDrainMs: number;
+  readonly upgradeProcessesMax: number;
   /** `agent` and its options, as given. */
   readonly words: readonly string[];
   readonly excludeUids: readonly number[];
@@ -128,7 +129,11 @@ const ABOUT: Readonly<Record<string, About>> = {
   "upgrade-drain-seconds": {
     value: "<n>",
     prose:
-      "after `meshctl upgrade`: how long connections may live on in the old process (default 900)",
+      "after `meshctl upgrade`: how long the old process may keep connections (default: no limit)",
+  },
+  "upgrade-processes-max": {
+    value: "<n>",
+    prose: "refuse an upgrade while this many old processes hold connections (default 16)",
   },
   "exclude-uid": {
     value: "<uid>",
@@ -221,6 +226,7 @@ function checkExclusions({
 function parseGiven(given: Given): Omit<AgentOptions, "words"> {
   const one = (name: string): string | undefined => given.values[name]?.at(-1);
   const [metricsAddress, metricsPort] = parseAddressPort(one("metrics"));
+  const upgradeDrain = one("upgrade-drain-seconds");
   return {
     ...placesOf(one),
     metricsAddress,
@@ -238,7 +244,15 @@ function parseGiven(given: Given): Omit<AgentOptions, "words"> {
     http: httpOptions(one),
     drainTimeoutMs: 1_000 * number("drain-seconds", one("drain-seconds") ?? "10", 0, 3_600),
     upgradeDrainMs:
-      1_000 * number("upgrade-drain-seconds", one("upgrade-drain-seconds") ?? "900", 0, 86_400),
+      upgradeDrain === undefined
+        ? Number.POSITIVE_INFINITY
+        : 1_000 * number("upgrade-drain-seconds", upgradeDrain, 0, 86_400),
+    upgradeProcessesMax: number(
+      "upgrade-processes-max",
+      one("upgrade-processes-max") ?? "16",
+      1,
+      256,
+    ),
     excludeUids: (given.values["exclude-uid"] ?? []).map((v) =>
       number("exclude-uid", v, 0, 2 ** 32 - 2),
     ),

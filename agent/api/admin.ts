@@ -28,7 +28,12 @@ export interface AgentStatus {
   readonly workersMax?: number;
   /** Data threads that died or stalled and were replaced, since start. */
   readonly threadsReplaced: number;
+  /** Those of old processes included. */
   readonly openConnections: number;
+  /** Replaced by upgrades and still running, oldest first. Absent: the agent is older. */
+  readonly oldProcesses?: readonly OldProcessStatus[];
+  /** Why the agent would refuse an upgrade now. */
+  readonly upgradeRefusal?: string | undefined;
   /** How small socket calls are made. */
   readonly io: "io_uring" | "epoll";
   readonly redirect: {
@@ -53,6 +58,15 @@ export interface AgentStatus {
   readonly closed?: readonly ClosedPart[] | undefined;
   /** What else is wrong with this host as a member; absent: an older agent. */
   readonly troubles?: readonly Trouble[];
+}
+export interface OldProcessStatus {
+  readonly pid: number;
+  readonly build: string;
+  /** Time since its upgrade. */
+  readonly replacedSeconds: number;
+  /** An HTTP/2 connection and each of its streams count as one each. */
+  readonly connections: number;
+  readonly residentBytes: number;
 }
 export interface Trouble {
   readonly found: string;

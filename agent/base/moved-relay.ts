@@ -58,7 +58,7 @@ export interface MovedRelay {
   readonly idleMs: number;
   /** JSON from which the data path finds policies, limits and metrics again (proxy/restore-relay.ts). */
   readonly facts: unknown;
-  /** Shared slots that count it while it is parked: its caller's share, and `maxConnections`. They do not leave the process. */
+  /** Shared slots that count it while it is parked: its caller's share, and `maxConnections`. A parcel omits them. */
   readonly slots?: readonly number[] | undefined;
 }
 

@@ -40,9 +40,10 @@ export interface AgentOptions {
    *  Default 10,000. Lower cuts slow answers at a restart; higher makes a restart wait for opaque connections, which never end
    *  on their own, and apps without the mesh meanwhile. */
   readonly drainTimeoutMs: number;
-  /** How long connections may live on in an old process after an upgrade. Default 900,000, as Envoy's. Lower cuts what lives long;
-   *  higher keeps more processes, each with its memory, where upgrades are frequent. */
+  /** How long an old process may keep connections that cannot move. Default Infinity. A limit cuts long streams, and frees that process's memory. */
   readonly upgradeDrainMs: number;
+  /** With this many old processes that hold connections, an upgrade is refused. Default 16. */
+  readonly upgradeProcessesMax: number;
   /** What stood behind the executable's name: an upgrade starts with the same. */
   readonly words: readonly string[];
   readonly excludeUids: readonly number[];

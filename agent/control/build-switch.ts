@@ -29,6 +29,8 @@ export interface BuildSwitchDeps {
   signal(pid: number, signal: "SIGKILL" | 0): boolean;
   /** Why this agent is unhealthy; undefined: it is healthy. */
   trouble(): string | undefined;
+  /** Why no further upgrade may start. A rollback always may. */
+  refusal?(): string | undefined;
   readonly clock: Clock;
   readonly timers: Timers;
   readonly log: Log;
@@ -105,6 +107,11 @@ export class BuildSwitch {
     return Promise.race([drained.then(() => this.#supervision), this.#abandoned.promise]);
   }
 
+  /** Undefined: no package installed this executable. */
+  get running(): string | undefined {
+    return this.#deps.builds?.running;
+  }
+
   get status(): HostBuilds | undefined {
     return this.#deps.builds && this.#statusOf(this.#deps.builds);
   }
@@ -112,6 +119,8 @@ export class BuildSwitch {
   /** Starts the installed build, which pins itself. Resolves to its pid. */
   async upgrade(): Promise<Result<number, string>> {
     const { builds, start } = this.#deps;
+    const refusal = this.#deps.refusal?.();
+    if (refusal !== undefined) return err(refusal);
     if (builds === undefined) return start();
     if (this.#isBusy) return err(BUSY);
     // The successor takes the pinned build as its previous one.
@@ -166,6 +175,8 @@ export class BuildSwitch {
     if (build === builds.running) return err(`it already runs ${build}`);
     if (!builds.has(builds.running))
       return err(`${builds.running} is no longer on its disk, so a trial could not revert`);
+    const refusal = this.#deps.refusal?.();
+    if (refusal !== undefined) return err(refusal);
     const pinned = pin(builds);
     const marked = pinned.ok ? writing(() => builds.write("trial", build)) : pinned;
     if (!marked.ok) return marked;

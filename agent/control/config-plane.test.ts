@@ -234,3 +234,17 @@ test("an undo and a restart lose the pending step, and keep the changes that cam
   for (const { unitHashes, position } of [restarted, plane])
     expect([position.version, ...unitHashes]).toEqual([1, "mesh", "lockdown", "old a"]);
 });
+
+test("an old process follows the serving agent's versions, also back, and stores none", async () => {
+  const serving = new World().open();
+  const follow = async (version: number, ...units: readonly Unit[]): Promise<void> => {
+    await serving.follow({ manifest: versionOf(1, version, ["mesh"])[1], units });
+    await plane.follow(serving.sources as Sources);
+  };
+  await follow(5, MESH);
+  await follow(4, MESH, EMPTY);
+  await follow(4, MESH, EMPTY);
+  await follow(4, MESH);
+  await plane.settled();
+  expect([world.versions, world.saves]).toEqual([["1.5", "1.4", "1.4"], 0]);
+});

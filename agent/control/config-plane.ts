@@ -20,7 +20,7 @@ import { err, ok, type Problem, type Result } from "../base/result.ts";
 import { PortBook, SlotBook } from "../policy/compile/books.ts";
 import type { Compiled, CompileInput } from "../policy/compile/compile.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
-import { hashOfManifest, type SnapshotStore } from "./snapshot-store.ts";
+import { hashOfManifest, type SnapshotStore, type Sources } from "./snapshot-store.ts";
 
 export interface Position {
   readonly epoch: number;
@@ -83,6 +83,7 @@ export class ConfigPlane {
   #slots: SlotBook;
   #ports = new PortBook();
   #running: Running | undefined;
+  #sources: Sources | undefined;
   #snapshot: Snapshot | undefined;
   /** hashOfManifest of what the snapshot was made of. */
   #madeOf: string | undefined;
@@ -104,6 +105,24 @@ export class ConfigPlane {
 
   get snapshot(): Snapshot | undefined {
     return this.#snapshot;
+  }
+
+  /** Of the running version, for old processes. Each version has a new object. */
+  get sources(): Sources | undefined {
+    return this.#sources;
+  }
+
+  get slotKeys(): SlotBook["entries"] {
+    return this.#slots.entries;
+  }
+
+  /** In an old process: runs the serving agent's version, also a lower one, and never stores it. */
+  follow({ manifest: signed, units }: Sources): Promise<Result<Position, VersionRefusal>> {
+    return this.#inTurn(async () => {
+      // The manifest does not decide it: an undone step keeps its manifest with newer units.
+      if (this.unitHashes.join() === units.map(({ hash }) => hash).join()) return ok(this.position);
+      return this.#run({ manifest: JSON.parse(signed.payload), signed, units }, true);
+    });
   }
 
   /** What this agent runs, as the hello message states it. */
@@ -156,6 +175,7 @@ export class ConfigPlane {
     if (manifest.host !== this.#config.host || isLower(manifest, this.position)) return;
     if (this.#madeOf === hashOfManifest(sources.manifest)) {
       this.#running = runningOf(sources.units);
+      this.#sources = sources;
       this.#settled = { manifest, signed: sources.manifest, units: sources.units };
       return;
     }
@@ -277,6 +297,7 @@ export class ConfigPlane {
     this.#snapshot = snapshot;
     this.#madeOf = hashOfManifest(signed);
     this.#running = runningOf(units);
+    this.#sources = { manifest: signed, units };
     const save = (): void => {
       this.#settled = version;
       this.#settle = undefined;

@@ -82,6 +82,8 @@ export interface Control {
   stop(): Promise<void>;
   /** After a stop(): a successor that was to go on did not. */
   resume(): void;
+  /** In an old process, after stop(): uses the serving agent's keys and roots. */
+  followKeys(keys: ThreadKeys): void;
 }
 
 /** Throws when this host has not joined or its state is damaged; the message says what to do. Resolves when the last good
@@ -90,9 +92,14 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
   const host = await openHost(config.stateDir);
   const trust = await openTrust(config.stateDir);
   const identities: IdentityKeeper = makeIdentities(config, deps, host, trust);
-  const tls = (): ServerTlsOptions => serverTls(trust, identities.own);
+  let followed: ThreadKeys | undefined;
+  const tls = (): ServerTlsOptions => serverTls(trust, followed?.identities[0] ?? identities.own);
   const onSnapshot: ControlDeps["onSnapshot"] = (snapshot) => {
-    rollouts.start();
+    if (!isStopped) {
+      // The agent waits for the snapshot's keys, which come by onKeys.
+      void identities.follow(snapshot.workloads.map(({ identity }) => identity));
+      rollouts.start();
+    }
     return deps.onSnapshot(snapshot);
   };
   let isStopped = false;
@@ -107,7 +114,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
       return true;
     },
   });
-  const plane: ConfigPlane = makePlane(config, { ...deps, onSnapshot, steps }, host, identities);
+  const plane: ConfigPlane = makePlane(config, { ...deps, onSnapshot, steps }, host);
   const credentials = new GivenCredentials(config.stateDir, deps);
   const session: ServerSession = new ServerSession(
     {
@@ -178,10 +185,17 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
       isStopped = false;
       void plane.fallBack(); // stop() has ended a pending step
       identities.start();
+      if (plane.snapshot !== undefined)
+        void identities.follow(plane.snapshot.workloads.map(({ identity }) => identity));
       reporter.start();
       rollouts.start();
       session.start();
       addresses.start();
+    },
+    followKeys: (keys) => {
+      followed = keys;
+      trust.replace(keys.trustBundle);
+      deps.onKeys(keys);
     },
   };
 }
@@ -217,7 +231,6 @@ function makePlane(
   config: ControlConfig,
   deps: ControlDeps & { readonly steps: StepGate },
   host: HostState,
-  identities: IdentityKeeper,
 ): ConfigPlane {
   const { stateDir, slotFirst, slotCapacity } = config;
   return new ConfigPlane(
@@ -226,11 +239,6 @@ function makePlane(
       ...deps,
       store: new DiskSnapshotStore({ stateDir, build: AGENT_BUILD }, deps),
       compile: loadCompiler,
-      onSnapshot: (snapshot) => {
-        // Whoever serves the snapshot waits for its keys, by onKeys.
-        void identities.follow(snapshot.workloads.map(({ identity }) => identity));
-        return deps.onSnapshot(snapshot);
-      },
     },
   );
 }

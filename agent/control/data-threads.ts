@@ -55,6 +55,7 @@ export class DataThreads {
   #whenDrained: (() => void) | undefined;
   #look: Timer | undefined;
   #growth: ThreadGrowth | undefined;
+  #isShrinking = false;
   #most = 0;
   #lives = 0;
   restarts = 0;
@@ -157,7 +158,7 @@ export class DataThreads {
     if (at < 0) return;
     this.#closeAll(thread);
     const isDraining = this.#whenDrained !== undefined;
-    if (thread.isDrained && !isDraining) {
+    if (thread.isDrained && (!isDraining || this.#isShrinking)) {
       this.#forget(at);
       this.#deps.onFewer();
       return;
@@ -256,6 +257,7 @@ export class DataThreads {
         thread.isDrained = true;
         thread.belongings = message.belongings;
         if (this.#whenDrained === undefined) thread.handle.end("it has nothing left to do");
+        else if (this.#isShrinking) this.shrink();
         this.#tellDrained();
         return;
       case "serving":
@@ -412,6 +414,19 @@ export class DataThreads {
       this.#tellDrained();
     });
   }
+  /** After handOver(): threads end with their last connection. The first one stays, because it looks up names for the others. */
+  shrink(): void {
+    this.#isShrinking = true;
+    for (const thread of this.#threads) {
+      if (!thread.isDrained || thread.isEnding || thread.config.index === FIRST) continue;
+      thread.isEnding = true;
+      thread.handle.end("it has no connection left");
+    }
+  }
+  /** After handOver(): resets all connections. */
+  cut(): void {
+    for (const { handle } of this.#threads) handle.send({ type: "cut" });
+  }
   #tellDrained(): void {
     if (this.#threads.every((thread) => thread.isDrained)) this.#whenDrained?.();
   }
@@ -431,6 +446,14 @@ export class DataThreads {
     });
     await Promise.race([Promise.all(ended), late]);
     for (const { handle } of threads) handle.stop();
+  }
+
+  get keys(): ThreadKeys | undefined {
+    return this.#keys;
+  }
+  /** Undefined: as the options say. */
+  get accessLog(): AccessLogMode | undefined {
+    return this.#accessLog;
   }
 
   get all(): readonly Thread[] {

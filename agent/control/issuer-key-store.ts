@@ -7,14 +7,17 @@ import type { KeyStore } from "./issuer-keys.ts";
 
 const BYTES_MAX = 16 * 1_048_576;
 
-export function issuerKeyStore(stateDir: string): KeyStore {
+/** `mayWrite`: false in an old process, because the state directory has one writer. */
+export function issuerKeyStore(stateDir: string, mayWrite = (): boolean => true): KeyStore {
   const path = join(stateDir, "issuer-keys.json");
   return {
     read: async () => {
       const text = await readIfThere(path, BYTES_MAX).catch(() => undefined);
       return text === undefined ? {} : keysIn(text);
     },
-    write: (keys) => writeDurably(path, JSON.stringify(keys)),
+    write: async (keys) => {
+      if (mayWrite()) await writeDurably(path, JSON.stringify(keys));
+    },
   };
 }
 

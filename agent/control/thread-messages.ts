@@ -160,8 +160,10 @@ export type ToThread =
   | { readonly type: "drain"; readonly sparesMovable?: true }
   /** Answered by `sockets`. */
   | { readonly type: "name_sockets" }
-  /** A successor accepts on all of them: drain slowly, for `limitMs` at most. */
+  /** A successor accepts on all of them: drain slowly, for `limitMs` at most, which may be Infinity. */
   | { readonly type: "hand_over"; readonly limitMs: number }
+  /** After `hand_over`: reset all connections now. */
+  | { readonly type: "cut" }
   /** The process is about to end: what is asked from now on waits for the next one. Answered by `ended`. */
   | { readonly type: "end" }
   /** Answered by `decision`. */

@@ -25,6 +25,7 @@ function world(started: () => Promise<Result<number, string>>) {
         did.push(`drain ${limitMs}`);
         return drained.promise;
       },
+      shrink: () => void did.push("shrink"),
       wait: () => lingered.promise,
       log: SILENT_LOG,
     },
@@ -50,6 +51,7 @@ test("what writes to disk rests before a successor starts, and what accepts goes
   expect([upgrade.isDone, isOver]).toEqual([true, false]); // names asked for are answered yet
   lingered.resolve();
   await upgrade.over;
+  expect(did.at(-1)).toBe("shrink");
 });
 
 test("a successor that does not serve leaves everything as it was, and may be tried again", async () => {

@@ -10,7 +10,7 @@ import type { SuccessorTarget } from "../os/successor.ts";
 export interface UpgradeConfig {
   /** What the agent was started with, behind the executable's name. */
   readonly words: readonly string[];
-  /** How long connections may live on in the old process. */
+  /** How long connections may live on in the old process; Infinity: no limit. */
   readonly drainLimitMs: number;
 }
 
@@ -30,6 +30,8 @@ export interface UpgradeDeps {
   release(pid: number): void;
   /** Resolves when the last connection has ended. */
   drain(limitMs: number): Promise<void>;
+  /** Gives back threads and memory that the remaining connections do not need. */
+  shrink(): void;
   wait(ms: number): Promise<void>;
   readonly log: Log;
 }
@@ -65,6 +67,7 @@ export class Upgrade {
     if (this.#state !== "none") return err("an upgrade is under way already, or done");
     this.#state = "under_way";
     const { log } = this.#deps;
+    const { drainLimitMs } = this.#config;
     const outcome = await this.#try(target).catch((cause: unknown) =>
       err(cause instanceof Error ? cause.message : "unknown"),
     );
@@ -72,7 +75,7 @@ export class Upgrade {
       this.#state = "done";
       log.info("a new process serves in place of this one, which ends with its last connection", {
         pid: outcome.value,
-        limitSeconds: this.#config.drainLimitMs / 1_000,
+        limitSeconds: Number.isFinite(drainLimitMs) ? drainLimitMs / 1_000 : undefined,
       });
       void this.#handOver(outcome.value);
       return outcome;
@@ -90,9 +93,9 @@ export class Upgrade {
   }
 
   async #handOver(pid: number): Promise<void> {
-    const { release, drain, wait, log } = this.#deps;
+    const { release, drain, shrink, wait, log } = this.#deps;
     release(pid);
-    await Promise.all([drain(this.#config.drainLimitMs), wait(LINGER_MS)]);
+    await Promise.all([drain(this.#config.drainLimitMs), wait(LINGER_MS).then(shrink)]);
     log.info("nothing is left with this process", { successor: pid });
     this.#over.resolve();
   }

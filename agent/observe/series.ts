@@ -48,6 +48,16 @@ export class SeriesTable {
     return new Histogram(this.#cells, this.#place(name, "histogram", labels, buckets), buckets);
   }
 
+  /** Adds to each cell of a series that another process has counted. */
+  add(
+    { name, type, labels, buckets }: Omit<SeriesAnnouncement, "index">,
+    by: readonly number[],
+  ): void {
+    const index = this.#place(name, type, labels, buckets);
+    for (const [at, amount] of by.entries())
+      this.#cells[index + at] = (this.#cells[index + at] as number) + amount;
+  }
+
   #place(
     name: string,
     type: SeriesType,

@@ -1,5 +1,6 @@
 // When memory is given back: garbage is collected, and clean pages of the executable are dropped (file-pages.ts). Nothing here changes
 // what the process computes.
+import { writeFileSync } from "node:fs";
 import type { Timer, Timers } from "../base/clock.ts";
 import { isBun } from "./runtime.ts";
 
@@ -62,6 +63,16 @@ export function collectWhenWorthIt(loop: { events: number }): void {
   if (loop.events < EVENTS_MIN) return;
   loop.events = 0;
   collectGarbage();
+}
+
+/** Makes the kernel kill this process before the serving agent when memory runs out (proc_pid_oom_score_adj(5)). False: /proc refuses. */
+export function offerToOomKiller(): boolean {
+  try {
+    writeFileSync("/proc/self/oom_score_adj", "500");
+    return true;
+  } catch {
+    return false;
+  }
 }
 
 /** This long after the last version or key came. */

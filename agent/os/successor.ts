@@ -25,6 +25,9 @@ const EXECUTABLE = process.execPath;
 /** Tells a successor that it runs on trial, and for how many milliseconds (control/build-switch.ts). */
 const TRIAL = "IRONMESH_TRIAL_MS";
 
+/** The secret by which callers are hashed. Generations share it, so that they can add up a caller's connections. */
+const SEED = "IRONMESH_CALLER_SEED";
+
 /** Another build than the one at this process's own path. */
 export interface SuccessorTarget {
   readonly executable: string;
@@ -34,6 +37,7 @@ export interface SuccessorTarget {
 interface SuccessorOptions {
   readonly withinMs: number;
   readonly env: Readonly<Record<string, string>>;
+  readonly seed?: readonly [number, number];
   /** The new process reads the mailbox among its sockets (control/relay-moves.ts). */
   onTakesRelays?(): void;
 }
@@ -42,7 +46,7 @@ interface SuccessorOptions {
 export function startSuccessor(
   words: readonly string[],
   sockets: readonly KeptDescriptor[],
-  { withinMs, env, onTakesRelays }: SuccessorOptions,
+  { withinMs, env, seed, onTakesRelays }: SuccessorOptions,
   { executable, trialMs }: SuccessorTarget = { executable: EXECUTABLE },
 ): Promise<Result<number, string>> {
   const trial = trialMs === undefined ? {} : { [TRIAL]: `${trialMs}` };
@@ -60,6 +64,7 @@ export function startSuccessor(
         ...process.env,
         ...env,
         ...trial,
+        [SEED]: seed?.join() ?? "",
         [NAMES]: JSON.stringify(sockets.map(({ name }) => name)),
       },
     });
@@ -98,6 +103,8 @@ export interface Predecessor {
   readonly sockets: readonly KeptDescriptor[];
   /** Undefined: this process is not on trial. */
   readonly trialMs: number | undefined;
+  /** Undefined: the predecessor is older. */
+  readonly seed: readonly [number, number] | undefined;
   /** From now on connections are ours alone. */
   tellServing(takesRelays: boolean): void;
 }
@@ -120,6 +127,8 @@ export function findPredecessor(): Predecessor | undefined {
   delete process.env[NAMES]; // our own children are no successors
   const trialMs = Number(process.env[TRIAL]) || undefined;
   delete process.env[TRIAL];
+  const [, low, high] = /^(-?\d+),(-?\d+)$/.exec(process.env[SEED] ?? "") ?? [];
+  delete process.env[SEED];
   if (!isSuccessor) return undefined;
   // A child of ours that lived longer than we do would keep their queues open, with nobody to accept.
   const { fcntl } = openLibrary("libc.so.6", { fcntl: "i32 i32 i32 i32" });
@@ -127,6 +136,7 @@ export function findPredecessor(): Predecessor | undefined {
   return {
     sockets,
     trialMs,
+    seed: low === undefined ? undefined : [Number(low), Number(high)],
     tellServing: (takesRelays) => {
       if (takesRelays) process.send?.(TAKES_RELAYS);
       process.send?.(SERVING); // the parent ends the channel

@@ -49,6 +49,10 @@ const APP_POOLS_MAX = 4_096;
 const FIRST_REQUEST_MS = 1_000;
 /** For what is under way when a hand-over's limit is reached. */
 const LAST_CALL_MS = 1_000;
+/** After a hand-over, idle HTTP connections stay this long for one more request. */
+const IDLE_GRACE_MS = 900_000;
+/** For the round trip between the two GOAWAY frames. */
+const GOAWAY_MS = 10_000;
 
 export class DataPlane implements Plane {
   readonly config: DataPlaneConfig;
@@ -67,6 +71,8 @@ export class DataPlane implements Plane {
   /** Takes over what comes for a port that this agent serves as a gateway. Undefined: it serves none. */
   gateways: ((stream: Stream, port: number, member: string | undefined) => void) | undefined;
   endTls: EndTls | undefined;
+  /** A successor accepts new connections. */
+  isReplaced = false;
   readonly #refused = new Map<RefusalReason, Counter>();
   readonly listenerDialled: Counter;
 
@@ -393,19 +399,24 @@ export class DataPlane implements Plane {
   drain(sparesMovable = false): void {
     this.context.isDraining = true;
     this.#endIdle();
-    this.deps.wheel.after(this.config.drainTimeoutMs, () => this.#cutAll(sparesMovable));
+    this.deps.wheel.after(this.config.drainTimeoutMs, () => this.cutAll(sparesMovable));
   }
 
   /** A successor accepts from now on. Whoever asks once more on a connection that is open is answered, with `connection: close`: nothing
-   *  is ended under a client's hands. What is left after `limitMs` ends as in drain(). */
+   *  is ended under a client's hands. After IDLE_GRACE_MS no new request begins. Streams go on until `limitMs`, which may be Infinity. */
   handOver(limitMs: number): void {
+    const { wheel } = this.deps;
+    this.isReplaced = true;
     this.context.isDraining = true;
     this.book.closeIdle();
     this.apps.closeIdle();
-    this.deps.wheel.after(limitMs, () => {
+    wheel.after(Math.min(limitMs, IDLE_GRACE_MS), () => {
       this.#endIdle();
-      this.deps.wheel.after(LAST_CALL_MS, () => this.#cutAll());
+      wheel.after(GOAWAY_MS, () => {
+        for (const connection of this.context.open.all()) connection.refuseNewStreams?.();
+      });
     });
+    if (Number.isFinite(limitMs)) wheel.after(limitMs + LAST_CALL_MS, () => this.cutAll());
   }
 
   #endIdle(): void {
@@ -418,9 +429,15 @@ export class DataPlane implements Plane {
     });
   }
 
-  #cutAll(sparesMovable = false): void {
-    for (const connection of this.context.open.all())
+  /** `sparesMovable`: see drain(). */
+  cutAll(sparesMovable = false): void {
+    const { open } = this.context;
+    const before = open.size;
+    for (const connection of open.all())
       if (!sparesMovable || connection.movable?.canMove !== true) connection.cut();
+    if (!this.isReplaced || open.size === before) return;
+    const lost = { reason: "old_process_ended" };
+    this.deps.metrics.counter("ironmesh_connections_lost_total", lost).add(before - open.size);
   }
 }
 

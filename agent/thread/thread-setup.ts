@@ -14,6 +14,7 @@ import type { HostNames } from "../control/host-names.ts";
 import type { ThreadConfig, ThreadNamesConfig } from "../control/thread-messages.ts";
 import { keptFor } from "../os/listener-names.ts";
 import type { KeptDescriptor } from "../os/notify.ts";
+import { SLOTS_PER_CALLER } from "../proxy/connection/caller-shares.ts";
 import { bucketMemory } from "../resilience/keyed-buckets.ts";
 
 /** Shared cells: the first are the agent's own, the rest the compiler hands out. 4 MiB, touched only as used. */
@@ -24,7 +25,7 @@ const RATE_BUCKETS = 65_536;
 /** Of these, for callers that find the others taken by somebody who makes up keys. */
 const RATE_BUCKETS_RESERVED = RATE_BUCKETS / 8;
 /** Behind the slots that the compiler hands out: counts of each caller's connections, for 16,384 callers. 128 KiB, touched only as used. */
-const CALLER_SLOTS = { first: SLOTS, count: 32_768 };
+export const CALLER_SLOTS = { first: SLOTS, count: 32_768, step: SLOTS_PER_CALLER };
 const SLOT_BYTES = (SLOTS + CALLER_SLOTS.count) * 4;
 
 /** Of the machine, and of the process before this one. */
@@ -42,13 +43,15 @@ export class ThreadSetup {
   readonly #random: Random;
   readonly #slotMemory = new SharedArrayBuffer(SLOT_BYTES);
   readonly slots = new SharedSlots(this.#slotMemory);
-  readonly #buckets = {
-    memory: bucketMemory(RATE_BUCKETS),
-    reserved: RATE_BUCKETS_RESERVED,
-    seed: [...crypto.getRandomValues(new Int32Array(2))] as [number, number],
-  };
+  readonly #buckets: ThreadConfig["buckets"];
+  /** Secret of the hash that chooses callers' slots and buckets. */
+  readonly seed: readonly [number, number];
 
-  constructor(options: AgentOptions, random: Random) {
+  /** `seed`: the predecessor's. */
+  constructor(options: AgentOptions, random: Random, seed?: readonly [number, number]) {
+    this.seed = seed ?? ([...crypto.getRandomValues(new Int32Array(2))] as [number, number]);
+    const memory = bucketMemory(RATE_BUCKETS);
+    this.#buckets = { memory, reserved: RATE_BUCKETS_RESERVED, seed: this.seed };
     this.#options = options;
     this.#random = random;
   }

@@ -281,6 +281,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
   const serve = (snapshot: Snapshot): void => {
     loop.events = Number.POSITIVE_INFINITY; // what came before it is garbage now
     plane.swap(snapshot);
+    if (plane.isReplaced) return; // its listeners are the successor's
     names?.follow(namesOf(snapshot));
     const workloads = snapshot.workloads.map(({ outboundPort: port, namespace, name }) => ({
       port,
@@ -306,7 +307,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
         tunnels.renewed(renewed);
         plane.renewed(renewed);
         datagrams.renewed(renewed);
-        sets.openMesh(message.keys);
+        if (!plane.isReplaced) sets.openMesh(message.keys);
         return;
       }
       case "snapshot":
@@ -363,6 +364,9 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
         return;
       case "hand_over":
         drain.handOver(message.limitMs);
+        return;
+      case "cut":
+        plane.cutAll();
         return;
       case "drain":
         drain.begin(message.sparesMovable);

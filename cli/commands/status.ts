@@ -154,6 +154,10 @@ function agentTable(status: AgentStatus): Table {
       `${status.agentVersion}, pid ${status.pid}, up ${shortDuration(status.uptimeSeconds * 1000)}`,
     ],
     ...buildRows(status),
+    ...(status.oldProcesses ?? []).map((old): [string, string] => [
+      "old process",
+      `${old.build}, pid ${old.pid}, replaced ${shortDuration(old.replacedSeconds * 1000)} ago, ${old.connections} open connections, ${Math.round(old.residentBytes / 2 ** 20)} MiB`,
+    ]),
     [
       "configuration",
       status.version === undefined

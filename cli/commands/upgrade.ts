@@ -41,7 +41,7 @@ export const addUpgrade: AddCommand = (program, around) => {
     .command("upgrade")
     .summary("upgrade this host's agent in place, or the fleet with --canary")
     .description(
-      "Makes this host's agent start the executable that now lies where its own was started from, with the options it was started with, and hand its listening sockets and TCP connections to it. The old process answers its remaining requests and ends with its last connection, at the latest after --upgrade-drain-seconds. If the new one does not serve, the old one goes on.",
+      "Makes this host's agent start the executable that now lies where its own was started from, with the options it was started with, and hand its listening sockets and TCP connections to it. Connections that cannot move, such as gRPC streams, stay in the old process, which ends with the last of them. If the new one does not serve, the old one goes on.",
     )
     .option("--admin <path>", `the agent's admin socket (default: ${ADMIN_SOCKET})`)
     .option("--rollback", "start the previous build, which the package keeps")
@@ -102,7 +102,7 @@ async function upgradeHere({ terminal }: Surroundings, options: UpgradeOptions):
   await (options.rollback === true ? agent.rollBack() : agent.upgrade());
   const after = await agent.status();
   terminal.out(
-    `${after.host}: agent ${versionOf(before)} (pid ${before.pid}) -> ${versionOf(after)} (pid ${after.pid}); ${before.openConnections} open connections move to the new process or end with the old one`,
+    `${after.host}: agent ${versionOf(before)} (pid ${before.pid}) -> ${versionOf(after)} (pid ${after.pid}); ${before.openConnections} open connections move to the new process or stay in the old one`,
   );
 }
 

@@ -1,6 +1,8 @@
 // Hosts of two networks, with a firewall between them that lets only the gateways' port through.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { writeFileSync } from "node:fs";
 import { hostLabel, writeServerName } from "../../agent/api/mesh-wire.ts";
+import { isRunning } from "../../cli/demo/daemon.ts";
 import { canRun, eventually } from "../support/hosts.ts";
 import { BACKEND, UID } from "./ports.ts";
 import { PUBLIC, SITE_ADDRESS, Sites } from "./sites.ts";
@@ -179,3 +181,35 @@ describe("a host of another network", () => {
     );
   });
 });
+
+inFull(
+  "connections between networks move to the new processes of caller, gateways and app",
+  async () => {
+    const stop = `${sites.directory}/stop`;
+    const program = `const fs = require("node:fs");
+    for (let i = 0; i < 8; i++) {
+      const s = require("node:net").connect(9000, "web");
+      let [sent, heard] = ["", ""];
+      const timer = setInterval(() => {
+        if (fs.existsSync("${stop}")) { clearInterval(timer); s.end(); }
+        else { const text = sent.length + ";"; sent += text; s.write(text); }
+      }, 200);
+      s.once("data", () => console.log("open")).on("data", (d) => { heard += d; });
+      s.on("error", (error) => console.log(error.message));
+      s.on("close", () => console.log(heard.slice(3) === sent ? "whole" : "broken"));
+    }`;
+    sites.spawn("a", ["node", "-e", program], { uid: UID.client, log: "held" });
+    const lines = (): string[] => sites.log("held").trim().split("\n");
+    await eventually("the connections are open", () => lines().length === 8);
+    for (const hosts of [
+      ["g1", "g2"],
+      ["a", "b1", "b2"],
+    ] as const) {
+      const old = await Promise.all(hosts.map((host) => sites.upgrade(host)));
+      await eventually("the old processes end", () => !old.some(isRunning), 20_000);
+    }
+    writeFileSync(stop, "");
+    await eventually("the connections end", () => lines().length >= 16);
+    expect(lines().slice(8)).toEqual(Array(8).fill("whole"));
+  },
+);

@@ -95,6 +95,17 @@ export class Sites {
     return this.run(host, [...this.#meshctl, ...words, "--admin", socket], { uid: UID.agent });
   }
 
+  /** Returns the process that was replaced. */
+  async upgrade(host: SiteHost): Promise<number> {
+    const { code, stdout, stderr } = await this.#agent(host, "upgrade");
+    if (code !== 0) throw new Error(`meshctl upgrade on ${host}: ${stderr}`);
+    return Number(/pid (\d+)/.exec(stdout)?.[1]);
+  }
+
+  get directory(): string {
+    return this.#place.directory;
+  }
+
   /** As `meshctl config endpoints` shows them there. */
   async endpointsAt(host: SiteHost): Promise<string> {
     return (await this.#agent(host, "config", "endpoints")).stdout;

@@ -170,6 +170,12 @@ export class ServerConnection extends Http2Connection {
     this.sendPing();
   }
 
+  /** As retire(), without waiting for the client's answer to the PING. */
+  retireNow(): void {
+    this.retire();
+    if (this.state === "open") this.onPong();
+  }
+
   protected override onPong(): void {
     if (this.#retirement !== "asked") return;
     this.#retirement = "said";

@@ -24,6 +24,8 @@ export interface OpenConnection {
    *  may be on the way, and no client expects to repeat that; and so does one that another agent was asked to end (Stream.isRetiring),
    *  which alone knows whether a request is on its way. */
   drain(isLastCall: boolean): void;
+  /** After drain(): a client that ignores the request to leave can open no further stream. */
+  refuseNewStreams?(): void;
   /** Ends now. */
   cut(): void;
   /** Leaves, if it is between two requests and another thread can go on with it: Stream.release(). */

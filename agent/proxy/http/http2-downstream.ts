@@ -107,6 +107,10 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
     if (isLastCall || this.#connection.hasAsked) this.#connection.retire();
   }
 
+  refuseNewStreams(): void {
+    this.#connection.retireNow();
+  }
+
   cut(): void {
     this.#connection.cut();
   }

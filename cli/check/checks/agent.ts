@@ -16,7 +16,8 @@ function running(facts: Facts): readonly Finding[] {
   const { agent, options, units } = facts;
   if (agent?.ok === false) return [unseen("running", "the agent", agent.error)];
   const known = agentOf(facts);
-  if (known !== undefined) return [...version(known, facts.version), ...health(known)];
+  if (known !== undefined)
+    return [...version(known, facts.version), ...health(known), ...oldProcesses(known)];
   if (!hasJoined(facts))
     return [ok("running", "this host has not joined: there is nothing to run yet")];
   return [
@@ -56,6 +57,23 @@ function version({ status }: AgentFacts, own: string): readonly Finding[] {
       `the agent runs ${status.agentVersion}, and this meshctl is ${own}`,
       "meshctl upgrade # if the newer one lies where the agent's executable is",
     ),
+  ];
+}
+
+function oldProcesses({ status }: AgentFacts): readonly Finding[] {
+  const { oldProcesses: all = [], upgradeRefusal } = status;
+  if (upgradeRefusal !== undefined)
+    return [
+      warning(
+        "old-processes",
+        `the next upgrade will be refused: ${upgradeRefusal}`,
+        "meshctl status --agent # lists them; `kill` resets the connections of one",
+      ),
+    ];
+  const texts = all.map((old) => `pid ${old.pid} (${old.build}, ${old.connections} connections)`);
+  if (texts.length === 0) return [];
+  return [
+    ok("old-processes", `old processes run until their last connection: ${texts.join(", ")}`),
   ];
 }
 

@@ -1,0 +1,49 @@
+// Counters of an old process, on their way into the metrics of the serving agent (record 80). Only growth travels, so each count appears once.
+import type { TableView } from "./prometheus.ts";
+import { SERIES_TABLE_DEFAULTS, type SeriesAnnouncement, SeriesTable } from "./series.ts";
+
+export interface GrownSeries extends Omit<SeriesAnnouncement, "index"> {
+  /** The growth of each cell of the series. */
+  readonly cells: readonly number[];
+}
+
+export class SeriesGrowth {
+  /** Cells at the last take(), by the index of their series. */
+  readonly #seen = new WeakMap<SharedArrayBuffer, Map<number, Float64Array>>();
+
+  /** Counters and histograms that grew since the last call. */
+  take(tables: readonly TableView[]): GrownSeries[] {
+    const grown: GrownSeries[] = [];
+    for (const { memory, series } of tables) {
+      const seen = this.#seen.get(memory) ?? new Map<number, Float64Array>();
+      this.#seen.set(memory, seen);
+      const all = new Float64Array(memory);
+      for (const { index, ...named } of series) {
+        const size = named.buckets === undefined ? 1 : named.buckets.length + 2;
+        const before = seen.get(index) ?? new Float64Array(size);
+        if (named.type === "gauge" || before.every((cell, at) => cell === all[index + at]))
+          continue;
+        const now = all.slice(index, index + size);
+        seen.set(index, now);
+        grown.push({ ...named, cells: Array.from(now, (cell, at) => cell - (before[at] ?? 0)) });
+      }
+    }
+    return grown;
+  }
+}
+
+/** The sum of all growth that was reported, in a table of the usual bound. */
+export class GrownTable implements TableView {
+  readonly series: SeriesAnnouncement[] = [];
+  readonly #table = new SeriesTable(SERIES_TABLE_DEFAULTS, (one) => this.series.push(one));
+  readonly memory = this.#table.memory;
+  readonly #bounds = new Map<string, string>();
+
+  add(grown: GrownSeries): void {
+    const bounds = String(grown.buckets);
+    // Two builds may have other buckets for one histogram. The first wins.
+    if ((this.#bounds.get(grown.name) ?? bounds) !== bounds) return;
+    this.#bounds.set(grown.name, bounds);
+    this.#table.add(grown, grown.cells);
+  }
+}

@@ -1,0 +1,94 @@
+// JSON messages between two agent processes of one host: one line each, over a unix socket in a directory that only the agent's user can open.
+import { mkdirSync, readdirSync, rmSync } from "node:fs";
+import type { Socket } from "node:net";
+import { dirname } from "node:path";
+
+export interface LineChannel<Out> {
+  send(message: Out): void;
+  /** Resolves when the kernel has all sent messages. No event follows. */
+  close(): Promise<void>;
+}
+
+export interface LineEvents<In> {
+  onMessage(message: In): void;
+  /** The peer closed, could not be reached, or sent a line that is too long or no JSON. */
+  onClose(): void;
+}
+
+/** Above the largest configuration (STORED_BYTES_MAX), and below the runtime's limit for strings. */
+const LINE_CHARS_MAX = 768 << 20;
+
+/** Throws if the directory cannot be made; `onError` reports a failed bind. */
+export function listenForLines<In, Out>(
+  path: string,
+  accept: (channel: LineChannel<Out>) => LineEvents<In>,
+  onError: (cause: Error) => void,
+): { close(): void } {
+  mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
+  rmSync(path, { force: true });
+  const server = process.getBuiltinModule("node:net").createServer((socket) => {
+    const events: LineEvents<In> = accept(channelOf<In, Out>(socket, () => events));
+  });
+  server.on("error", onError).listen(path);
+  return {
+    close() {
+      server.close();
+      rmSync(path, { force: true });
+    },
+  };
+}
+
+/** Removes the socket's file if its process has ended. */
+export function connectForLines<In, Out>(path: string, events: LineEvents<In>): LineChannel<Out> {
+  const socket = process.getBuiltinModule("node:net").connect(path);
+  socket.on("error", ({ code }: NodeJS.ErrnoException) => {
+    if (code === "ECONNREFUSED" || code === "ENOENT") rmSync(path, { force: true });
+  });
+  return channelOf(socket, () => events);
+}
+
+/** Empty if the directory is missing. */
+export function socketsIn(directory: string): readonly string[] {
+  try {
+    return readdirSync(directory);
+  } catch {
+    return []; // this host was never upgraded in place
+  }
+}
+
+function channelOf<In, Out>(socket: Socket, events: () => LineEvents<In>): LineChannel<Out> {
+  let isClosed = false;
+  let begun = "";
+  const take = (line: string): void => {
+    let message: In;
+    try {
+      message = JSON.parse(line);
+    } catch {
+      socket.destroy();
+      return;
+    }
+    events().onMessage(message);
+  };
+  socket.setEncoding("utf8").on("data", (text: string) => {
+    const lines = text.split("\n");
+    lines[0] = begun + lines[0];
+    begun = lines.pop() ?? "";
+    if (begun.length > LINE_CHARS_MAX) socket.destroy();
+    for (const line of lines) if (!isClosed && !socket.destroyed) take(line);
+  });
+  socket.on("error", () => socket.destroy());
+  socket.on("close", () => {
+    if (!isClosed) events().onClose();
+    isClosed = true;
+  });
+  return {
+    send(message) {
+      if (!isClosed && !socket.destroyed) socket.write(`${JSON.stringify(message)}\n`);
+    },
+    close() {
+      isClosed = true;
+      if (socket.destroyed) return Promise.resolve();
+      return new Promise((resolve) => socket.once("close", () => resolve()).end(() => resolve()));
+    },
+  };
+}
