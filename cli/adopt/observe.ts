@@ -154,12 +154,19 @@ const unitOf = (pid: number): string | undefined =>
     ?.match(/[^/\n]+\.service/g)
     ?.at(-1);
 
+/** getent(1) */
+const NO_SUCH_USER = 2;
+
 class UserNames {
   readonly #known = new Map<number, string | undefined>();
 
   of(uid: number): { readonly user?: string } {
     if (!this.#known.has(uid)) {
-      const [name = ""] = run("getent", "passwd", `${uid}`).out.split(":");
+      const look = () => run("getent", "passwd", `${uid}`);
+      const first = look();
+      // Ctrl-C also ends a getent that is running, and the user would then be proposed by number.
+      const isAnswered = first.out !== "" || first.code === NO_SUCH_USER;
+      const [name = ""] = (isAnswered ? first : look()).out.split(":");
       this.#known.set(uid, name === "" ? undefined : name);
     }
     const user = this.#known.get(uid);

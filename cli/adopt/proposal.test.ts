@@ -7,7 +7,7 @@ import { writeProposal } from "../../agent/policy/adopt/write.ts";
 import { Containers } from "./containers.ts";
 import { gather } from "./observe.ts";
 import { standingIn, withStanding } from "./standing.ts";
-import { parseTally } from "./tally.ts";
+import { parseTally, readTally } from "./tally.ts";
 
 const TIMES = { from: "2026-12-24T13:00:00.000Z", until: "2026-12-24T14:00:00.000Z" };
 const listener = (program: string, port: number, more: object = {}) => ({
@@ -160,6 +160,12 @@ test("sets of nft that hold nothing yet are read as no calls", () => {
     ...{ received: [], opened: [] },
     ...{ openings: [], published: [], ofContainers: [] },
   });
+});
+
+test("a listing that Ctrl-C has cut short is repeated, so the observation is not lost", async () => {
+  const read = (...texts: string[]) => readTally(async () => texts.shift());
+  expect(await read("", '{"nftables":[]}')).toMatchObject({ received: [] });
+  await expect(read("", '{"nft')).rejects.toThrow("cut off after 5 characters");
 });
 
 test("connections that are older than the watch count once, by both their ends", () => {

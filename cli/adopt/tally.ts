@@ -112,15 +112,8 @@ export class Tally {
     this.#tell(`add element inet ${TABLE} boxes${address.includes(":") ? 6 : 4} { ${address} }`);
   }
 
-  async read(): Promise<Counted> {
-    // Ctrl-C also ends the nft that is listing at that moment, and a busy host may need longer.
-    const text = (await this.#list()) ?? (await this.#list(RETRY_WITHIN_MS));
-    if (text === undefined)
-      throw new CommandFailure(
-        "calls are counted no longer: the nft process that did it has ended",
-        "start again",
-      );
-    return parseTally(text);
+  read(): Promise<Counted> {
+    return readTally((withinMs) => this.#list(withinMs));
   }
 
   async #list(withinMs = ANSWERS_WITHIN_MS): Promise<string | undefined> {
@@ -134,6 +127,24 @@ export class Tally {
   stop(): void {
     this.#owner.kill("SIGKILL");
   }
+}
+
+/** Lists again after a failure: Ctrl-C can cut a listing short although nft reports success, and a busy host may need longer. */
+export async function readTally(
+  list: (withinMs: number) => Promise<string | undefined>,
+): Promise<Counted> {
+  let reason = "";
+  for (const withinMs of [ANSWERS_WITHIN_MS, RETRY_WITHIN_MS]) {
+    const text = await list(withinMs);
+    try {
+      if (text !== undefined) return parseTally(text);
+      reason = "the nft process that counts them has ended";
+    } catch (cause) {
+      if (!(cause instanceof SyntaxError)) throw cause;
+      reason = `nft's listing is cut off after ${text?.length} characters`;
+    }
+  }
+  throw new CommandFailure(`failed to read the counted calls: ${reason}`, "start the watch again");
 }
 
 type Key = readonly (string | number)[];
