@@ -50,6 +50,7 @@ import { findPredecessor, type Predecessor, startSuccessor } from "./os/successo
 import { startThread } from "./os/thread.ts";
 import { isUnitStopping } from "./os/unit-job.ts";
 import type { Snapshot } from "./policy/snapshot.ts";
+import { wholeSnapshot } from "./policy/snapshot-parts.ts";
 import {
   CALLER_SLOTS,
   namesConfig,
@@ -119,7 +120,7 @@ export class Agent {
   readonly #waiters = new Waiters();
   readonly #desk = new ExplainDesk({
     find: (id) => this.#threads.decision(id),
-    snapshot: () => this.#control?.plane.snapshot,
+    snapshot: () => this.#wholeSnapshot(),
   });
   readonly #unable = Promise.withResolvers<never>();
   readonly #life: ServiceLife;
@@ -532,11 +533,18 @@ export class Agent {
     return this.#serving !== undefined && this.#threads.allServe && this.#redirect.isReady;
   }
 
+  /** For operators' questions. */
+  #wholeSnapshot(): Snapshot | undefined {
+    const snapshot = this.#control?.plane.snapshot;
+    if (snapshot?.parts !== undefined) this.#tidy.soon();
+    return snapshot && wholeSnapshot(snapshot);
+  }
+
   #source(): AdminSource {
     return {
       status: () => this.#status(),
       snapshot: () => {
-        const compiled = this.#control?.plane.snapshot;
+        const compiled = this.#wholeSnapshot();
         return compiled && this.#taken.seen(compiled);
       },
       certificates: () =>

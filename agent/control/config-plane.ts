@@ -5,22 +5,22 @@
 //
 // The last good version is on disk before long and is what an agent begins with. Sockets and signatures are server-session's.
 import type { PendingStep } from "../api/adoption.ts";
-import type {
-  CatalogEndpoint,
-  CatalogService,
-  Manifest,
-  MeshSettings,
-  ResourceDocument,
-  SignedManifest,
-  Unit,
-  UnitBody,
-} from "../api/session.ts";
+import type { Manifest, SignedManifest, Unit } from "../api/session.ts";
 import type { Log } from "../base/log.ts";
-import { err, ok, type Problem, type Result } from "../base/result.ts";
+import { err, ok, type Result } from "../base/result.ts";
 import { PortBook, SlotBook } from "../policy/compile/books.ts";
 import type { Compiled, CompileInput } from "../policy/compile/compile.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
-import { hashOfManifest, type SnapshotStore, type Sources } from "./snapshot-store.ts";
+import { type HeldUnits, heldUnit, openSources } from "./held-units.ts";
+import {
+  type CompiledSources,
+  hashOfManifest,
+  type SnapshotStore,
+  type Sources,
+} from "./snapshot-store.ts";
+import { changeBetween, KeptManifest } from "./unit-list.ts";
+import { compileVersion, PACKED_FROM_SERVICES, type VersionChange } from "./version-compiler.ts";
+import { portsOf, type RunningVersion, unitsIn, VersionWriter } from "./version-writer.ts";
 
 export interface Position {
   readonly epoch: number;
@@ -37,6 +37,8 @@ export interface ConfigPlaneConfig {
   /** Shared slots that compile() may hand out: [first, capacity). */
   readonly slotFirst: number;
   readonly slotCapacity: number;
+  /** Default: PACKED_FROM_SERVICES. */
+  readonly packsFromServices?: number | undefined;
 }
 
 export interface ConfigPlaneDeps {
@@ -66,32 +68,22 @@ export async function loadCompiler(input: CompileInput): Promise<Compiled> {
   return (await import("../policy/compile/compile.ts")).compile(input);
 }
 
-interface Version {
-  readonly manifest: Manifest;
-  readonly signed: SignedManifest;
-  readonly units: readonly Unit[];
-}
-
-interface Running {
-  readonly units: readonly Unit[];
-  readonly byHash: ReadonlyMap<string, Unit>;
-}
+type FindUnit = (hash: string) => Unit | undefined;
 
 export class ConfigPlane {
   readonly #config: ConfigPlaneConfig;
   readonly #deps: ConfigPlaneDeps;
   #slots: SlotBook;
   #ports = new PortBook();
-  #running: Running | undefined;
-  #sources: Sources | undefined;
+  #running: RunningVersion | undefined;
+  /** Unpacked, and kept only while a caller holds them. */
+  readonly #sources = new WeakMap<RunningVersion, WeakRef<Sources>>();
   #snapshot: Snapshot | undefined;
-  /** hashOfManifest of what the snapshot was made of. */
-  #madeOf: string | undefined;
-  /** What stands on disk or is being written; and what is to follow. */
-  #saving: Promise<void> | undefined;
-  #toSave: (() => Promise<void>) | undefined;
+  /** From bootCompiled() to bootSources(). */
+  #booted: Pick<CompiledSources, "manifestHash" | "packed"> | undefined;
+  readonly #writer: VersionWriter;
   /** The last version without a pending step. */
-  #settled: Version | undefined;
+  #settled: RunningVersion | undefined;
   /** Stores the running version; undefined: it has no pending step. */
   #settle: (() => void) | undefined;
   /** Versions are judged one after the other, whichever connection they came by. */
@@ -101,6 +93,7 @@ export class ConfigPlane {
     this.#config = config;
     this.#deps = deps;
     this.#slots = new SlotBook(config.slotFirst, config.slotCapacity);
+    this.#writer = new VersionWriter(deps);
   }
 
   get snapshot(): Snapshot | undefined {
@@ -109,11 +102,18 @@ export class ConfigPlane {
 
   /** Of the running version, for old processes. Each version has a new object. */
   get sources(): Sources | undefined {
-    return this.#sources;
+    const version = this.#running;
+    if (version === undefined) return undefined;
+    const known = this.#sources.get(version)?.deref();
+    const sources = known ?? { manifest: version.manifest.signed, units: unitsIn(version) };
+    this.#sources.set(version, new WeakRef(sources));
+    return sources;
   }
 
+  /** Those of packed services too, which it unpacks for that. */
   get slotKeys(): SlotBook["entries"] {
-    return this.#slots.entries;
+    const opened = this.#running === undefined ? [] : openSources(this.#running.held);
+    return [...this.#slots.entries, ...opened.flatMap(({ slots }) => slots)];
   }
 
   /** In an old process: runs the serving agent's version, also a lower one, and never stores it. */
@@ -121,7 +121,11 @@ export class ConfigPlane {
     return this.#inTurn(async () => {
       // The manifest does not decide it: an undone step keeps its manifest with newer units.
       if (this.unitHashes.join() === units.map(({ hash }) => hash).join()) return ok(this.position);
-      return this.#run({ manifest: JSON.parse(signed.payload), signed, units }, true);
+      const byHash = new Map(units.map((unit) => [unit.hash, unit]));
+      const manifest = { ...(JSON.parse(signed.payload) as Manifest), units: [...byHash.keys()] };
+      const change = this.#changeTo(manifest, (hash) => byHash.get(hash));
+      const payload = JSON.stringify(manifest);
+      return change.ok ? this.#run(change.value, { ...signed, payload }, true) : change;
     });
   }
 
@@ -133,11 +137,11 @@ export class ConfigPlane {
 
   /** Hashes of the running version's units, in its order. */
   get unitHashes(): readonly string[] {
-    return this.#running?.units.map(({ hash }) => hash) ?? [];
+    return this.#running?.manifest.parsed.units ?? [];
   }
 
   unit(hash: string): Unit | undefined {
-    return this.#running?.byHash.get(hash);
+    return this.#running && heldUnit(this.#running.held, hash);
   }
 
   /** First half of the start: serve the last good snapshot. True: there was one. */
@@ -156,7 +160,7 @@ export class ConfigPlane {
       ]),
     );
     this.#snapshot = snapshot;
-    this.#madeOf = stored.manifestHash;
+    this.#booted = { manifestHash: stored.manifestHash, packed: stored.packed };
     await this.#deps.onSnapshot(snapshot);
     const { epoch, version } = snapshot;
     this.#deps.log.info("serving the last good version from disk", { epoch, version });
@@ -173,19 +177,34 @@ export class ConfigPlane {
     if (sources === undefined) return;
     const manifest = JSON.parse(sources.manifest.payload) as Manifest;
     if (manifest.host !== this.#config.host || isLower(manifest, this.position)) return;
-    if (this.#madeOf === hashOfManifest(sources.manifest)) {
-      this.#running = runningOf(sources.units);
-      this.#sources = sources;
-      this.#settled = { manifest, signed: sources.manifest, units: sources.units };
-      return;
-    }
-    const accepted = await this.#run({ manifest, signed: sources.manifest, units: sources.units });
+    const kept = new KeptManifest(sources.manifest, manifest);
+    const byHash = new Map(sources.units.map((unit) => [unit.hash, unit]));
+    if (this.#resume(kept, byHash)) return;
+    const change = this.#changeTo(manifest, (hash) => byHash.get(hash));
+    const accepted = change.ok ? await this.#run(change.value, sources.manifest) : change;
     if (!accepted.ok) {
       this.#deps.log.error("the stored version does not compile; waiting for the server", {
         version: manifest.version,
         reasons: reasonsOf(accepted.error),
       });
     }
+  }
+
+  /** True: the snapshot from disk was made of these sources, so it is the running version. */
+  #resume(manifest: KeptManifest, units: ReadonlyMap<string, Unit>): boolean {
+    const { manifestHash, packed } = this.#booted ?? {};
+    const snapshot = this.#snapshot;
+    this.#booted = undefined;
+    if (snapshot === undefined || manifestHash !== hashOfManifest(manifest.signed)) return false;
+    const core = packed?.core.map((hash) => [hash, units.get(hash) as Unit] as const);
+    const held: HeldUnits = { core: core ? new Map(core) : units, parts: packed?.parts };
+    this.#slots.forget(
+      this.#slots.entries.slice(packed?.coreSlots ?? Infinity).map(([key]) => key),
+    );
+    this.#running = { manifest, held, snapshot, slots: this.#slots.entries };
+    this.#settled = this.#running;
+    this.#writer.resume(this.#running, manifestHash);
+    return true;
   }
 
   /** `arrived`: units that came with this manifest; the running version's are known. The manifest's signature, host and
@@ -214,41 +233,47 @@ export class ConfigPlane {
       const reason = `version ${manifest.epoch}.${manifest.version} is lower than ${running.epoch}.${running.version}, which runs: if the server was restored from a copy, start it once with --new-epoch`;
       return err({ is: "refused", reasons: [reason] });
     }
-    const units: Unit[] = [];
-    for (const hash of manifest.units) {
-      const unit = arrived.get(hash) ?? this.unit(hash);
-      if (unit !== undefined) units.push(unit);
-    }
-    const missing = manifest.units.length - units.length;
-    if (missing > 0) return err({ is: "unit_missing", count: missing });
+    const change = this.#changeTo(manifest, (hash) => arrived.get(hash) ?? this.unit(hash));
+    if (!change.ok) return change;
     const { steps } = this.#deps;
-    const step = stepIn(units);
+    const step = stepIn(change.value);
     const verdict = step === undefined ? "settled" : await steps?.judge(step);
     if (typeof verdict !== "string")
       return err({ is: "refused", reasons: [verdict?.refusal ?? "this process runs no steps"] });
-    const accepted = await this.#run({ manifest, signed, units }, verdict === "pending");
+    const accepted = await this.#run(change.value, signed, verdict === "pending");
     if (accepted.ok) steps?.follow(step);
     if (accepted.ok && step !== undefined && verdict === "pending")
-      await this.#storeWithout(step, manifest, units);
+      await this.#storeWithout(step, manifest);
     return accepted;
   }
 
-  /** Stores the other changes of a pending version. The result keeps an older number and has no signature, because the server never made it. */
-  async #storeWithout(step: PendingStep, pending: Manifest, all: readonly Unit[]): Promise<void> {
+  /** Stores the other changes of the running, pending version. The result keeps an older number and has no signature, because the server never made it. */
+  async #storeWithout(step: PendingStep, pending: Manifest): Promise<void> {
     const { withoutStep } = await import("./steps/without-step.ts");
-    const units = withoutStep(step, all, this.#settled?.units ?? []);
+    const units = withoutStep(step, unitsIn(this.#running), unitsIn(this.#settled));
     if (units === undefined) return;
-    const older = this.#settled?.manifest ?? { ...pending, version: pending.version - 1 };
+    const older = this.#settled?.manifest.parsed ?? { ...pending, version: pending.version - 1 };
     const manifest = { ...older, units: units.map(({ hash }) => hash) };
     const signed = { payload: JSON.stringify(manifest), signature: "", certificates: [] };
-    const built = await this.#compile(manifest, units);
+    const byHash = new Map(units.map((unit) => [unit.hash, unit]));
+    const change = this.#changeTo(manifest, (hash) => byHash.get(hash));
+    const built = change.ok ? await this.#compile(change.value, signed) : change;
     if (!built.ok) {
       const reasons = reasonsOf(built.error);
       this.#deps.log.error("failed to store the changes made during a step", { reasons });
       return;
     }
-    this.#settled = { manifest, signed, units };
-    this.#save(signed, units, built.value.snapshot, [...built.value.slots.numbers.taken]);
+    this.#settled = built.value.version;
+    this.#writer.write(this.#settled);
+  }
+
+  /** `find` is asked for the units that the running version lacks. */
+  #changeTo(manifest: Manifest, find: FindUnit): Result<VersionChange, VersionRefusal> {
+    const { added: hashes, removed } = changeBetween(this.unitHashes, manifest.units);
+    const added = hashes.flatMap((hash) => find(hash) ?? []);
+    if (added.length < hashes.length)
+      return err({ is: "unit_missing", count: hashes.length - added.length });
+    return ok({ manifest, added, removed, running: this.#running });
   }
 
   /** Stores the running version although its step is pending. Resolves when it is on disk. */
@@ -261,54 +286,62 @@ export class ConfigPlane {
   fallBack(): Promise<boolean> {
     return this.#inTurn(async () => {
       if (this.#settle === undefined || this.#settled === undefined) return false;
-      return (await this.#run(this.#settled)).ok;
+      const { manifest, held } = this.#settled;
+      const change = this.#changeTo(manifest.parsed, (hash) => heldUnit(held, hash));
+      return change.ok && (await this.#run(change.value, manifest.signed)).ok;
     });
   }
 
-  /** Resolves when nothing is left to write. */
-  async settled(): Promise<void> {
-    while (this.#saving !== undefined) await this.#saving;
+  /** Resolves when nothing is left to write, and the files are complete for an older agent too. */
+  settled(): Promise<void> {
+    return this.#writer.complete();
   }
 
   /** Changes nothing: the slots and ports are drafts. */
-  async #compile({ epoch, version }: Position, units: readonly Unit[]) {
-    const refused = (reasons: readonly string[]) => err<VersionRefusal>({ is: "refused", reasons });
-    const parts = sortUnits(units);
-    if (!parts.ok) return refused([parts.error]);
-    const slots = this.#slots.draft();
-    const ports = this.#ports.draft();
-    const host = { name: this.#config.host, addresses: this.#deps.hostAddresses() };
-    const { strangers, ...sources } = parts.value;
-    const compiled = await this.#deps.compile({ epoch, version, ...sources, host, slots, ports });
-    const errors = compiled.problems.filter(({ severity }) => severity === "error");
-    if (errors.length > 0) return refused(errors.map(textOf));
-    return ok({ snapshot: withStrangers(compiled.snapshot, strangers), slots, ports });
+  async #compile(change: VersionChange, signed: SignedManifest) {
+    const compiled = await compileVersion(change, {
+      compile: (input) => this.#deps.compile(input),
+      host: { name: this.#config.host, addresses: this.#deps.hostAddresses() },
+      ...{ slots: this.#slots, ports: this.#ports },
+      packsFromServices: this.#config.packsFromServices ?? PACKED_FROM_SERVICES,
+    });
+    if (!compiled.ok) return err<VersionRefusal>({ is: "refused", reasons: compiled.error });
+    const { snapshot, held, ...drafts } = compiled.value;
+    const packed = new Set(drafts.packedSlots);
+    const slots = [...drafts.slots.numbers.taken].filter(([key]) => !packed.has(key));
+    const manifest = new KeptManifest(signed, change.manifest);
+    return ok({ ...drafts, version: { manifest, held, snapshot, slots } });
   }
 
-  async #run(version: Version, isPending = false): Promise<Result<Position, VersionRefusal>> {
-    const { manifest, signed, units } = version;
+  async #run(
+    change: VersionChange,
+    signed: SignedManifest,
+    isPending = false,
+  ): Promise<Result<Position, VersionRefusal>> {
+    const { manifest } = change;
     const position = { epoch: manifest.epoch, version: manifest.version };
-    const built = await this.#compile(position, units);
+    const built = await this.#compile(change, signed);
     if (!built.ok) return built;
-    const { snapshot, slots, ports } = built.value;
+    const { version, slots, ports, packedSlots } = built.value;
+    const { snapshot } = version;
     this.#deps.clearSlots(this.#slots.adopt(slots));
+    this.#slots.forget(packedSlots);
     this.#ports.adopt(ports);
     const hasNewPorts = portsOf(snapshot) !== portsOf(this.#snapshot);
     this.#snapshot = snapshot;
-    this.#madeOf = hashOfManifest(signed);
-    this.#running = runningOf(units);
-    this.#sources = { manifest: signed, units };
+    this.#running = version;
+    this.#booted = undefined;
     const save = (): void => {
       this.#settled = version;
       this.#settle = undefined;
-      this.#save(signed, units, snapshot);
+      this.#writer.write(version);
     };
     if (isPending) this.#settle = save;
     // Before any rule points to a new port; else traffic and the server's ack need not wait for the disk.
     if (hasNewPorts && !isPending) save();
     await this.#deps.onSnapshot(snapshot);
     if (!hasNewPorts && !isPending) save();
-    this.#deps.log.info("running a new version", { ...position, units: units.length });
+    this.#deps.log.info("running a new version", { ...position, units: manifest.units.length });
     const closed = snapshot.closed?.map(({ document }) => document);
     if (closed !== undefined)
       this.#deps.log.warn(
@@ -318,37 +351,6 @@ export class ConfigPlane {
         },
       );
     return ok(position);
-  }
-
-  /** One write at a time, and after it only the newest: a burst of versions costs the disk two. */
-  #save(
-    manifest: SignedManifest,
-    units: readonly Unit[],
-    snapshot: Snapshot,
-    slots = this.#slots.entries,
-  ): void {
-    const compiled = { manifestHash: hashOfManifest(manifest), snapshot, slots };
-    this.#toSave = () => this.#deps.store.save({ manifest, units }, compiled);
-    this.#saving ??= this.#saveAll();
-  }
-
-  async #saveAll(): Promise<void> {
-    while (this.#toSave !== undefined) {
-      const save = this.#toSave;
-      this.#toSave = undefined;
-      try {
-        await save();
-      } catch (cause) {
-        const reason = cause instanceof Error ? cause.message : "unknown";
-        this.#deps.log.error(
-          "the last good version is not on disk: a restart would begin with an older one",
-          {
-            reason,
-          },
-        );
-      }
-    }
-    this.#saving = undefined;
   }
 }
 
@@ -361,70 +363,9 @@ export const reasonsOf = (refusal: VersionRefusal): readonly string[] =>
     : [`${refusal.count} units of the version are missing`];
 
 /** Bodies are canonical JSON, so `is` comes before `step`, and no other unit need be parsed. */
-function stepIn(units: readonly Unit[]): PendingStep | undefined {
-  const unit = units.find(({ body }) => body.startsWith('{"is":"step"'));
+function stepIn({ added, removed, running }: VersionChange): PendingStep | undefined {
+  const unit = [...added, ...(running?.held.core.values() ?? [])].find(
+    ({ hash, body }) => body.startsWith('{"is":"step"') && !removed.includes(hash),
+  );
   return unit && (JSON.parse(unit.body) as { readonly step: PendingStep }).step;
 }
-
-const runningOf = (units: readonly Unit[]): Running => ({
-  units,
-  byHash: new Map(units.map((unit) => [unit.hash, unit])),
-});
-
-/** As the rules name them. */
-const portsOf = (snapshot: Snapshot | undefined): string =>
-  (snapshot?.workloads ?? [])
-    .map(({ namespace, name, outboundPort }) => `${namespace}/${name} ${outboundPort}`)
-    .join();
-
-/** `strangers`: kinds of units that this version does not know. */
-type CompileParts = Pick<CompileInput, "mesh" | "resources" | "services" | "endpoints"> & {
-  readonly strangers: readonly string[];
-};
-
-/** Nothing that guards travels in them (docs/decisions/0040-closed-forms.md), so the rest of the version is served. */
-const withStrangers = (snapshot: Snapshot, strangers: readonly string[]): Snapshot =>
-  strangers.length === 0
-    ? snapshot
-    : {
-        ...snapshot,
-        closed: [
-          ...(snapshot.closed ?? []),
-          ...strangers.map((is) => ({ document: `unit ${is}`, unknown: ["is"] })),
-        ],
-      };
-
-/** Bodies come from a server whose signature held: their shape is its promise, but a kind of unit may be newer than we are. */
-function sortUnits(units: readonly Unit[]): Result<CompileParts, string> {
-  let mesh: MeshSettings | undefined;
-  const resources: ResourceDocument[] = [];
-  const services: CatalogService[] = [];
-  const endpoints = new Map<string, readonly CatalogEndpoint[]>();
-  const strangers = new Set<string>();
-  for (const unit of units) {
-    const body = JSON.parse(unit.body) as UnitBody;
-    switch (body.is) {
-      case "mesh":
-        mesh = body.mesh;
-        break;
-      case "resource":
-        resources.push(body.resource);
-        break;
-      case "service":
-        services.push(body.service);
-        break;
-      case "endpoints":
-        endpoints.set(body.service, body.endpoints);
-        break;
-      case "step":
-        break;
-      default:
-        strangers.add(String((body as { is: unknown }).is).slice(0, 64));
-    }
-  }
-  if (mesh === undefined) return err("the version has no mesh settings");
-  return ok({ mesh, resources, services, endpoints, strangers: [...strangers] });
-}
-
-const textOf = ({ place, path, reason }: Problem): string =>
-  [place, path, reason].filter((part) => part !== undefined && part !== "").join(": ");

@@ -23,6 +23,19 @@ export async function writeDurably(path: string, text: string): Promise<void> {
   await flushDirectory(directory);
 }
 
+/** After a power loss the file may end in a part of `text`. Its directory must exist. */
+export async function appendDurably(path: string, text: string): Promise<void> {
+  const file = await open(path, "a", 0o600);
+  try {
+    await file.appendFile(text);
+    await file.datasync();
+    const isNew = (await file.stat()).size === Buffer.byteLength(text);
+    if (isNew) await flushDirectory(dirname(path));
+  } finally {
+    await file.close();
+  }
+}
+
 const DRAFT_SUFFIX = ".draft";
 
 /** With its directory, where that is missing. */

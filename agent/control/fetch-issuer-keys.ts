@@ -3,6 +3,7 @@ import { type PublicKey, parseKeySet } from "../api/token-keys.ts";
 import { err, ok, type Result } from "../base/result.ts";
 import { fetchKeys, type Place } from "../pki/fetch-keys.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
+import { labelOf, snapshotWith } from "../policy/snapshot-parts.ts";
 import type { ServerClient } from "./server-client.ts";
 
 interface Ways {
@@ -35,8 +36,9 @@ export async function fetchIssuerKeys(
  *  the URL's own TLS. */
 const PLACES_MAX = 3;
 
-function endpointsOf(url: URL, { services, clusters, endpoints }: Snapshot): readonly Place[] {
+function endpointsOf(url: URL, snapshot: Snapshot): readonly Place[] {
   const name = url.hostname.toLowerCase().replace(/\.$/, "");
+  const { services, clusters, endpoints } = snapshotWith(snapshot, labelOf(name));
   const service = services.find(({ names }) => names.includes(name));
   const port = Number(url.port || (url.protocol === "https:" ? 443 : 80));
   const cluster = clusters[service?.ports.find((one) => one.port === port)?.cluster ?? -1];

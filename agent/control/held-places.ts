@@ -3,6 +3,7 @@
 import type { Slots } from "../base/slots.ts";
 import type { ClusterSlots } from "../policy/clusters.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
+import { wholeSnapshot } from "../policy/snapshot-parts.ts";
 
 export interface HeldPlaces {
   /** Under `--connections-max`. */
@@ -78,7 +79,7 @@ export class SlotPlaces {
       ports.flatMap(({ pool }) => pool ?? []),
     );
     const limits = new Map<string, ClusterSlots>();
-    for (const { slots } of [...snapshot.clusters, ...pools]) {
+    for (const { slots } of [...wholeSnapshot(snapshot).clusters, ...pools]) {
       const key = keys.get(slots.connections);
       if (key !== undefined) limits.set(key, slots);
     }

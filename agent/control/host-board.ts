@@ -41,8 +41,8 @@ export class HostBoard {
   }
 
   /** To be called before threads get the snapshot: slots that changed hands are 0 by then. */
-  useSnapshot({ endpoints }: Pick<Snapshot, "endpoints">): void {
-    this.#slotOf = new Map();
+  useSnapshot({ endpoints, parts }: Pick<Snapshot, "endpoints" | "parts">): void {
+    this.#slotOf = new Map(parts?.hostSlots);
     for (const { host, slots } of endpoints) {
       if (host !== undefined && slots.hostHealth !== undefined)
         this.#slotOf.set(host, slots.hostHealth);

@@ -5,7 +5,9 @@ import type { Log } from "../base/log.ts";
 import type { Slots } from "../base/slots.ts";
 import { ADDRESSES_PER_NAME_MAX, type Endpoint, slotsFrom } from "../policy/clusters.ts";
 import { isNameBelow } from "../policy/hosts.ts";
+import { idsAt, idsOf, type PackedTable, readRow } from "../policy/packed-table.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
+import { PART_KEYS, type Part } from "../policy/snapshot-parts.ts";
 import type { NameNews, ToldName } from "../policy/told-names.ts";
 
 /** How long a last good answer is used while the resolvers give no other. RFC 8767 (5) recommends one to three days. */
@@ -40,6 +42,7 @@ export class NameBoard {
   readonly #known = new Map<string, Known>();
   /** Endpoints of each name of the snapshot. */
   #endpoints: ReadonlyMap<string, readonly Endpoint[]> = new Map();
+  #packed: PackedTable | undefined;
   /** `*.x` among them. */
   #patterns: readonly string[] = [];
 
@@ -48,7 +51,8 @@ export class NameBoard {
   }
 
   /** Before the threads get it: what they ask for by it is known then. */
-  follow({ endpoints }: Pick<Snapshot, "endpoints">): void {
+  follow({ endpoints, parts }: Pick<Snapshot, "endpoints" | "parts">): void {
+    this.#packed = parts?.table;
     const byName = new Map<string, Endpoint[]>();
     for (const endpoint of endpoints) {
       if (endpoint.lookup === undefined) continue;
@@ -61,9 +65,25 @@ export class NameBoard {
     for (const name of this.#known.keys()) if (!this.#isMeant(name)) this.#forget(name);
   }
 
+  #endpointsOf(name: string): readonly Endpoint[] {
+    const packed = this.#packedLookups(name).filter(({ address }) => address === name);
+    return [...(this.#endpoints.get(name) ?? []), ...packed];
+  }
+
+  /** Endpoints with host names, of the parts that may have this one. Without a name: of all parts. */
+  #packedLookups(name?: string): readonly Endpoint[] {
+    const table = this.#packed;
+    if (table === undefined) return [];
+    const ids = name === undefined ? idsOf(table) : idsAt(table, PART_KEYS.lookup(name));
+    const endpoints = ids.flatMap((id) => readRow<Part>(table, id)?.endpoints ?? []);
+    return endpoints.filter(({ lookup }) => lookup !== undefined);
+  }
+
   /** An endpoint has the name, or all names below one that it is below. */
   #isMeant(name: string): boolean {
-    return this.#endpoints.has(name) || this.#patterns.some((one) => isNameBelow(one, name));
+    return (
+      this.#endpointsOf(name).length > 0 || this.#patterns.some((one) => isNameBelow(one, name))
+    );
   }
 
   /** Somebody on this host uses it. */
@@ -71,7 +91,7 @@ export class NameBoard {
     if (!this.#isMeant(name)) return; // of a snapshot that is over
     if (!this.#known.has(name)) {
       // Clients choose these names: there may be any number.
-      const isChosen = !this.#endpoints.has(name);
+      const isChosen = this.#endpointsOf(name).length === 0;
       if (isChosen && this.#known.size >= CHOSEN_NAMES_MAX) return;
       this.#known.set(name, nothingKnown());
     }
@@ -127,7 +147,7 @@ export class NameBoard {
 
   /** Requests under way at who had the place before are still counted off there. */
   #clearCounters(name: string, place: number): void {
-    for (const { lookup } of this.#endpoints.get(name) ?? []) {
+    for (const { lookup } of this.#endpointsOf(name)) {
       const first = lookup?.takes === "all" ? lookup.slots[place] : undefined;
       if (first === undefined) continue;
       const { active: _, hostHealth: __, ...health } = slotsFrom(first);
@@ -169,7 +189,8 @@ export class NameBoard {
   /** All names of the snapshot, for people. */
   get names(): readonly LookedUpName[] {
     const nowMs = this.#deps.nowMs();
-    const names = new Set([...this.#endpoints.keys(), ...this.#known.keys()]);
+    const packed = this.#packedLookups().map(({ address }) => address);
+    const names = new Set([...this.#endpoints.keys(), ...packed, ...this.#known.keys()]);
     return [...names].map((name) => {
       const known = this.#known.get(name);
       const answeredMs = known?.answeredMs;

@@ -125,6 +125,31 @@ export function redirectInputOf(
       ...(listensAt === undefined ? {} : { listensAt }),
     });
   }
+  return {
+    missing,
+    conflicts,
+    input: {
+      ...settings,
+      backend,
+      workloads,
+      containerBridges: bridgesOf(snapshot, owners),
+      listenerRange: LISTENER_RANGE,
+      vip4: VIP4_RANGE,
+      vip6: VIP6_RANGE,
+      endpoints: endpointPairsOf(snapshot, workloads),
+      taken: (snapshot.host.taken ?? []).map((place) => {
+        const { address, port, isUdp } = readPlace(place);
+        return pairOf(address, port, isUdp);
+      }),
+    },
+  };
+}
+
+/** Of the services in the snapshot's lists: those of its parts are left out. */
+export function endpointPairsOf(
+  snapshot: Snapshot,
+  workloads: RedirectInput["workloads"],
+): readonly AddressPort[] {
   // This host's own ports are redirected whatever their address; one that may be open must not be listed with those that never are.
   const openHere = new Set(
     workloads.flatMap(({ openPorts = [] }) =>
@@ -152,24 +177,7 @@ export function redirectInputOf(
         [vip4, vip6].flatMap((vip) => (vip === undefined ? [] : [pairOf(vip, port, true)])),
       ),
   );
-  return {
-    missing,
-    conflicts,
-    input: {
-      ...settings,
-      backend,
-      workloads,
-      containerBridges: bridgesOf(snapshot, owners),
-      listenerRange: LISTENER_RANGE,
-      vip4: VIP4_RANGE,
-      vip6: VIP6_RANGE,
-      endpoints: uniquePairs([...endpoints, ...addresses, ...datagrams]),
-      taken: (snapshot.host.taken ?? []).map((place) => {
-        const { address, port, isUdp } = readPlace(place);
-        return pairOf(address, port, isUdp);
-      }),
-    },
-  };
+  return uniquePairs([...endpoints, ...addresses, ...datagrams]);
 }
 
 /** One that has the host's first address is how it reaches other machines. */

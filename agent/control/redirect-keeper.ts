@@ -2,7 +2,7 @@
 import { dirname } from "node:path";
 import type { Timer, Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
-import { err, ok, type Result } from "../base/result.ts";
+import { ok, type Result } from "../base/result.ts";
 import type { ConntrackSocket } from "../os/conntrack-socket.ts";
 import { chooseBackend } from "../os/redirect/apply.ts";
 import { cutBypasses } from "../os/redirect/bypasses.ts";
@@ -14,7 +14,7 @@ import { FIREWALLD } from "../os/redirect/guard-asks.ts";
 import type { HolderPlace } from "../os/redirect/guard-holder.ts";
 import { applyGuarded } from "../os/redirect/guarded.ts";
 import { OpenPorts } from "../os/redirect/open-ports.ts";
-import { planRedirect, type RedirectPlan } from "../os/redirect/plan.ts";
+import type { RedirectPlan } from "../os/redirect/plan.ts";
 import { listRefused } from "../os/redirect/refused.ts";
 import { isRemoved } from "../os/redirect/removal.ts";
 import type { Runner } from "../os/redirect/runner.ts";
@@ -22,6 +22,7 @@ import { isWithheld, noteOptions, optionsInForce } from "../os/redirect/undo-rec
 import type { ToldCalls } from "../os/redirected-calls.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import { OldConnections } from "./old-connections.ts";
+import { PlannedRedirect } from "./planned-redirect.ts";
 import {
   type HostOwners,
   holderPlaceOf,
@@ -65,7 +66,7 @@ export class RedirectKeeper {
   /** Quick looks that are left. */
   #looksForTask = 0;
   #backend: RedirectPlan["backend"] | undefined;
-  #applied: RedirectPlan | undefined;
+  #applied: PlannedRedirect | undefined;
   /** One change at a time: the kernel's tools would wait for each other's locks anyway. */
   #queue: Promise<unknown> = Promise.resolve();
   readonly #watch: RedirectWatch;
@@ -141,7 +142,7 @@ export class RedirectKeeper {
     return this.#watch.refused;
   }
   get plan(): RedirectPlan | undefined {
-    return this.#applied;
+    return this.#applied?.whole();
   }
 
   /** Resolves when the kernel is as this snapshot wants it; an error leaves what was. */
@@ -175,7 +176,7 @@ export class RedirectKeeper {
     const addresses = this.#deps.hostAddresses().join();
     if (addresses === this.#addresses || this.#applied === undefined || this.isRemoved) return;
     this.#addresses = addresses;
-    const { families } = this.#applied;
+    const { families } = this.#applied.rules;
     this.#queue = this.#queue.then(() =>
       changeAlone(this.#place, async () => {
         if (!this.isRemoved) await routeDevices(families, this.#runner);
@@ -197,7 +198,7 @@ export class RedirectKeeper {
 
   #goOn(snapshot: Snapshot, isApplied: boolean): void {
     if (isApplied && this.#applied !== undefined)
-      this.#watch.begin(this.#applied, this.#open.table, this.#hasChanged);
+      this.#watch.begin(this.#applied.rules, this.#open.table, this.#hasChanged);
     else this.#watch.beginAgain();
     this.#lookSoon(snapshot);
   }
@@ -244,7 +245,7 @@ export class RedirectKeeper {
       own: ["127.0.0.1", "::1", ...hostAddresses()],
       told: () => this.#deps.redirectedCalls(),
     };
-    const done = await remindConntrack(conntrack, this.#applied, known, this.#runner);
+    const done = await remindConntrack(conntrack, this.#applied.whole(), known, this.#runner);
     this.#isReminding = false;
     if (!done.ok) {
       log.error("conntrack forgot connections, which hang now", { reason: done.error });
@@ -299,7 +300,7 @@ export class RedirectKeeper {
   /** Gives what the guard does not withstand here, if anything. */
   async #apply(
     snapshot: Snapshot,
-    before: RedirectPlan | undefined,
+    before: PlannedRedirect | undefined,
   ): Promise<Result<string | undefined, string>> {
     const backend = await this.chooseBackend();
     if (!backend.ok) return backend;
@@ -319,8 +320,8 @@ export class RedirectKeeper {
       this.#deps.log.error("a Workload cannot be as it says", { conflicts: resolved.conflicts });
     this.conflicts = resolved.conflicts;
     const able = await withinAbilities(resolved.input, this.#runner);
-    const plan = planRedirect(able.input);
-    if (!plan.ok) return err(plan.error.map((p) => `${p.path}: ${p.reason}`).join("; "));
+    const plan = PlannedRedirect.of(able.input, snapshot, resolved.input.workloads);
+    if (!plan.ok) return plan;
     const done = await changeAlone(this.#place, () =>
       this.#change(plan.value, before, `${snapshot.epoch}.${snapshot.version}`),
     );
@@ -332,8 +333,8 @@ export class RedirectKeeper {
   }
 
   async #change(
-    plan: RedirectPlan,
-    before: RedirectPlan | undefined,
+    planned: PlannedRedirect,
+    before: PlannedRedirect | undefined,
     version: string,
   ): Promise<Result<void, string>> {
     const { isRemoved } = this;
@@ -343,19 +344,21 @@ export class RedirectKeeper {
     // The operator removed this version's redirect: neither a repair nor a change of the host brings it back.
     if (isRemoved && version === this.#version) return ok(undefined);
     this.#version = version;
+    const change = planned.changeFrom(isRemoved ? undefined : before);
+    if (!change.ok) return change;
+    const { plan, known } = change.value;
     // A port that goes from one table to the other is in both meanwhile.
     const { openPorts } = plan.guard;
-    const isWider = this.#applied?.guard.openPorts.every((port) => openPorts.includes(port));
+    const isWider = this.#applied?.rules.guard.openPorts.every((port) => openPorts.includes(port));
     const first = isWider === false ? ok(false) : await this.#open.follow(plan);
-    const isRepair = JSON.stringify(plan) === JSON.stringify(this.#applied);
-    const known = isRemoved ? undefined : before;
+    const isRepair = planned.isSameAs(this.#applied);
     const { conntrack } = this.#deps;
     const how = { isRepair, conntrack };
     const done = await applyGuarded(plan, known, this.#place, this.#runner, how);
     if (!done.ok) return done;
     const opened = first.ok ? await this.#open.follow(plan) : first;
     if (!opened.ok) return opened;
-    this.#applied = plan;
+    this.#applied = planned;
     if ("weakness" in done.value) this.#weakness = done.value.weakness;
     this.#hasChanged = "weakness" in done.value && done.value.hasChanged;
     return ok(undefined);

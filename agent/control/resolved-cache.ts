@@ -17,8 +17,8 @@ export class ResolvedCache {
   }
 
   /** Call when the names of this snapshot are answered. */
-  follow({ services }: Pick<Snapshot, "services">): void {
-    const names = services.flatMap((service) => service.names).join();
+  follow({ services, parts }: Pick<Snapshot, "services" | "parts">): void {
+    const names = `${services.flatMap((service) => service.names)}${parts?.names ?? ""}`;
     if (names === this.#names) return;
     this.#names = names;
     this.empty();

@@ -14,7 +14,8 @@ export class SnapshotFeed {
 
   /** What was left of an older one is not sent any more: the beginning of this one tells the thread to drop it. */
   offer(snapshot: Snapshot): void {
-    this.#left = splitSnapshot(snapshot);
+    const parts = snapshot.parts && { parts: { ...snapshot.parts, hostSlots: undefined } };
+    this.#left = splitSnapshot({ ...snapshot, ...parts });
     if (!this.#isUnderWay) this.#sendNext();
   }
 

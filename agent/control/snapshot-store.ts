@@ -2,12 +2,23 @@
 // the manifest and its units, `compiled.json` the Snapshot made of them. A boot reads only the second: no compiler, no zod, one
 // JSON.parse. Each file's first line names its format and the SHA-256 of what follows, so a torn or altered one is noticed,
 // told and passed over. Sources are written first: after a crash between the two the newer sources are compiled again.
+// In a large mesh small changes are appended to a third file, `changes.log`, a sealed line each. The next save() removes it.
+import { existsSync } from "node:fs";
 import { join } from "node:path";
-import type { SignedManifest, Unit } from "../api/session.ts";
+import type { Manifest, SignedManifest, Unit } from "../api/session.ts";
 import type { Log } from "../base/log.ts";
 import { sha256Hex } from "../pki/sha256.ts";
+import { type PackedTable, sharedCopy } from "../policy/packed-table.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
-import { readIfThere, removeDrafts, writeDurably } from "./durable-file.ts";
+import {
+  appendDurably,
+  readIfThere,
+  removeDrafts,
+  removeDurably,
+  writeDurably,
+} from "./durable-file.ts";
+import type { HeldParts } from "./held-units.ts";
+import { type ListPiece, listOf } from "./unit-list.ts";
 
 /** What the manifest of a version names, all of it. */
 export interface Sources {
@@ -21,11 +32,32 @@ export interface CompiledSources {
   readonly snapshot: Snapshot;
   /** SlotBook.entries when it went live. */
   readonly slots: readonly (readonly [key: string, slot: number])[];
+  /** Present where the snapshot has parts. */
+  readonly packed?:
+    | {
+        readonly parts: HeldParts;
+        /** Hashes of the units in no part. */
+        readonly core: readonly string[];
+        /** The first so many of `slots` belong to no part. */
+        readonly coreSlots: number;
+      }
+    | undefined;
+}
+
+/** A version, as its difference from the one stored before it. */
+export interface StoredChange {
+  /** hashOfManifest of the last save(). */
+  readonly base: string;
+  readonly manifest: Omit<Manifest, "units">;
+  readonly pieces: readonly ListPiece[];
+  readonly added: readonly Unit[];
 }
 
 export interface SnapshotStore {
   save(sources: Sources, compiled: CompiledSources): Promise<void>;
-  /** Undefined: there is none, it is damaged, or another build of the agent wrote it, whose compiler may read policies otherwise. */
+  /** Absent: every version is saved whole. After an error, the next write must be a save(). */
+  append?(change: StoredChange): Promise<void>;
+  /** Undefined: there is none, it is damaged, changes were appended since, or another build wrote it, whose compiler may read policies otherwise. */
   loadCompiled(): Promise<CompiledSources | undefined>;
   loadSources(): Promise<Sources | undefined>;
   /** Outbound ports of the workloads, whichever build of the agent wrote them: an update must not give a port to another workload,
@@ -60,16 +92,49 @@ export class DiskSnapshotStore implements SnapshotStore {
     // First what is under way: the ack.
     await new Promise((resolve) => setImmediate(resolve));
     await writeDurably(this.#path(SOURCES), seal(SOURCES, this.#build, sources));
-    await writeDurably(this.#path(COMPILED), seal(COMPILED, this.#build, compiled));
+    const stored = withBuffers(compiled, (bytes) => Buffer.from(bytes).toString("base64"));
+    await writeDurably(this.#path(COMPILED), seal(COMPILED, this.#build, stored));
+    if (this.#hasChanges) await removeDurably(this.#path(CHANGES));
+  }
+
+  async append(change: StoredChange): Promise<void> {
+    if (this.#isReadOnly) return;
+    const body = JSON.stringify(change);
+    await appendDurably(this.#path(CHANGES), `${sha256Hex(body)} ${body}\n`);
+  }
+
+  get #hasChanges(): boolean {
+    return existsSync(this.#path(CHANGES));
   }
 
   async loadCompiled(): Promise<CompiledSources | undefined> {
-    return (await this.#load(COMPILED)) as CompiledSources | undefined;
+    // The snapshot on disk is older than the changes, and may allow what they forbid.
+    if (this.#hasChanges) return undefined;
+    const stored = (await this.#load(COMPILED)) as CompiledSources | undefined;
+    return stored && withBuffers(stored, (text) => sharedCopy(Buffer.from(`${text}`, "base64")));
   }
 
   async loadSources(): Promise<Sources | undefined> {
     if (!this.#isReadOnly) await removeDrafts(this.#directory);
-    return (await this.#load(SOURCES)) as Sources | undefined;
+    const saved = (await this.#load(SOURCES)) as Sources | undefined;
+    return saved && this.#hasChanges ? withChanges(saved, await this.#loadChanges()) : saved;
+  }
+
+  /** Up to the first damaged line. */
+  async #loadChanges(): Promise<readonly StoredChange[]> {
+    const path = this.#path(CHANGES);
+    const changes: StoredChange[] = [];
+    try {
+      for (const line of (await readIfThere(path, STORED_BYTES_MAX))?.split("\n") ?? []) {
+        const body = line.slice(line.indexOf(" ") + 1);
+        if (line.startsWith(`${sha256Hex(body)} `)) changes.push(JSON.parse(body) as StoredChange);
+        else if (line !== "") throw new Error("a line does not match its hash");
+      }
+    } catch (cause) {
+      const reason = cause instanceof Error ? cause.message : "unknown";
+      this.#log.error("cannot read the last stored changes; using those before", { path, reason });
+    }
+    return changes;
   }
 
   async loadPorts(): Promise<readonly (readonly [string, number])[]> {
@@ -103,15 +168,57 @@ export class DiskSnapshotStore implements SnapshotStore {
     }
   }
 
-  #path(what: Stored): string {
-    return join(this.#directory, `${what}.json`);
+  #path(what: Stored | typeof CHANGES): string {
+    return join(this.#directory, what === CHANGES ? what : `${what}.json`);
   }
 }
 
 const SOURCES = "sources";
 const COMPILED = "compiled";
+const CHANGES = "changes.log";
 type Stored = typeof SOURCES | typeof COMPILED;
 const FORMAT = "ironmesh/1";
+
+/** Changes of another base are ignored: a crash, or an older agent, left them behind after a newer save. */
+function withChanges(saved: Sources, all: readonly StoredChange[]): Sources {
+  const base = hashOfManifest(saved.manifest);
+  const changes = all.filter((change) => change.base === base);
+  const last = changes.at(-1);
+  if (last === undefined) return saved;
+  const byHash = new Map(saved.units.map((unit) => [unit.hash, unit]));
+  let { units } = JSON.parse(saved.manifest.payload) as Manifest;
+  for (const { pieces, added } of changes) {
+    units = listOf(units, pieces);
+    for (const unit of added) byHash.set(unit.hash, unit);
+  }
+  const payload = JSON.stringify({ ...last.manifest, units });
+  return {
+    manifest: { payload, signature: "", certificates: [] }, // a stored version is not verified again
+    units: units.flatMap((hash) => byHash.get(hash) ?? []),
+  };
+}
+
+/** JSON has no bytes, so on disk base64 stands in the place of each buffer of the packed tables. */
+function withBuffers(
+  compiled: CompiledSources,
+  convert: (buffer: SharedArrayBuffer) => SharedArrayBuffer | string,
+): CompiledSources {
+  const { snapshot, packed } = compiled;
+  if (snapshot.parts === undefined || packed === undefined) return compiled;
+  const converted = <T extends { readonly table: PackedTable }>(parts: T): T => {
+    const { dictionary, records, index } = parts.table;
+    const table = {
+      dictionary: convert(dictionary),
+      ...{ records: records.map(convert), index: index.map(convert) },
+    };
+    return { ...parts, table };
+  };
+  return {
+    ...compiled,
+    snapshot: { ...snapshot, parts: converted(snapshot.parts) },
+    packed: { ...packed, parts: converted(packed.parts) },
+  };
+}
 
 function seal(what: Stored, build: string, value: unknown): string {
   const body = JSON.stringify(value);

@@ -3,6 +3,7 @@
 // agent serves, and its ports would be open to everybody. Nothing is written: the files belong to the agent.
 import type { Log } from "../base/log.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
+import { wholeSnapshot } from "../policy/snapshot-parts.ts";
 import { ConfigPlane, loadCompiler } from "./config-plane.ts";
 import { readHostState } from "./host-state.ts";
 import { DiskSnapshotStore } from "./snapshot-store.ts";
@@ -18,11 +19,16 @@ export async function readStoredSnapshot(
 ): Promise<Snapshot | undefined> {
   const store = new DiskSnapshotStore({ ...config, isReadOnly: true }, deps);
   const compiled = await store.loadCompiled();
-  if (compiled !== undefined) return compiled.snapshot;
+  if (compiled !== undefined) return wholeSnapshot(compiled.snapshot);
   const host = await readHostState(config.stateDir);
   if (host === undefined) return undefined;
   const plane = new ConfigPlane(
-    { host: host.host, slotFirst: 0, slotCapacity: Number.MAX_SAFE_INTEGER },
+    {
+      host: host.host,
+      slotFirst: 0,
+      slotCapacity: Number.MAX_SAFE_INTEGER,
+      packsFromServices: Infinity,
+    },
     {
       ...deps,
       store,
@@ -34,5 +40,5 @@ export async function readStoredSnapshot(
   );
   await plane.bootCompiled();
   await plane.bootSources();
-  return plane.snapshot;
+  return plane.snapshot && wholeSnapshot(plane.snapshot);
 }

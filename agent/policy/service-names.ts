@@ -22,12 +22,17 @@ interface Around {
 
 export class ServiceNames {
   readonly #snapshot: Snapshot;
-  /** Made when first asked for, as the next. */
-  #serviceByName: HostTable<number> | undefined;
+  readonly #open: (name: string) => void;
+  /** Of the first `#namedCount` services; the others are added when a name is asked for. */
+  readonly #serviceByName = new HostTable<number>();
+  #namedCount = 0;
+  /** Made when first asked for. */
   #around: readonly Around[] | undefined;
 
-  constructor(snapshot: Snapshot) {
+  /** `open` adds the services that may have the name to the snapshot's list. */
+  constructor(snapshot: Snapshot, open: (name: string) => void = () => {}) {
     this.#snapshot = snapshot;
+    this.#open = open;
   }
 
   /** For an address that is nobody's: a service in whose blocks it is, else one that takes all of that port's. */
@@ -54,7 +59,8 @@ export class ServiceNames {
   /** By Host or :authority, with or without a port: the name itself, else the longest wildcard that holds for it. `port` is where the
    *  connection was going. */
   byHost(authority: string, port: number): ServiceAt | undefined {
-    return this.#names().find(hostOf(authority), (service) => this.#plainNamed(service, port));
+    const host = hostOf(authority);
+    return this.#names(host).find(host, (service) => this.#plainNamed(service, port));
   }
 
   #plainNamed(service: number, port: number): ServiceAt | undefined {
@@ -65,7 +71,7 @@ export class ServiceNames {
 
   /** By the server name of TLS, lower case: the name itself, else the longest wildcard that holds for it. */
   byServerName(serverName: string, port: number): ServiceAt | undefined {
-    return this.#names().find(serverName, (service) => {
+    return this.#names(serverName).find(serverName, (service) => {
       const at = portOf(this.#snapshot, service, port, false);
       return at !== undefined && this.#isTls(at) ? at : undefined;
     });
@@ -83,18 +89,20 @@ export class ServiceNames {
   resolve(name: string): Service | "not_ours" {
     const lower = name.toLowerCase();
     const bare = lower.endsWith(".") ? lower.slice(0, -1) : lower;
-    const service = this.#names().get(bare);
+    const service = this.#names(bare).get(bare);
     const found = service === undefined ? undefined : this.#snapshot.services[service];
     return found === undefined || found.isUnseen === true ? "not_ours" : found;
   }
 
-  #names(): HostTable<number> {
-    if (this.#serviceByName === undefined) {
-      this.#serviceByName = new HostTable();
-      for (let i = 0; i < this.#snapshot.services.length; i++)
-        for (const name of this.#snapshot.services[i]?.names ?? [])
-          this.#serviceByName.set(name, i);
-    }
+  #names(asked: string): HostTable<number> {
+    this.#open(asked);
+    for (
+      const { services } = this.#snapshot;
+      this.#namedCount < services.length;
+      this.#namedCount++
+    )
+      for (const name of services[this.#namedCount]?.names ?? [])
+        this.#serviceByName.set(name, this.#namedCount);
     return this.#serviceByName;
   }
 }

@@ -11,6 +11,7 @@ import type { Authorization, OperationMatch } from "./authorization-rules.ts";
 import type { AppPool, Cluster, Endpoint } from "./clusters.ts";
 import type { GatewayDatagrams, GatewayPort } from "./gateway-ports.ts";
 import type { Labels } from "./labels.ts";
+import type { PackedTable } from "./packed-table.ts";
 import type { HttpRoute, Rollout, TcpRoute } from "./routing.ts";
 import type { TokenRule } from "./token-rules.ts";
 
@@ -30,6 +31,8 @@ export interface Snapshot {
   readonly services: readonly Service[];
   readonly clusters: readonly Cluster[];
   readonly endpoints: readonly Endpoint[];
+  /** More services, which are packed. Tables opens them; wholeSnapshot() lists all. Absent: the lists above are complete. */
+  readonly parts?: SnapshotParts | undefined;
   /** Under way, with requests for both versions. Absent: none. */
   readonly rollouts?: readonly Rollout[] | undefined;
   /** What happens to redirected traffic to unknown destinations: only `all` mode redirects such traffic. */
@@ -45,6 +48,23 @@ export interface Snapshot {
   readonly dataThreads?: number | undefined;
   /** Resources that this version knows only in part; absent: none. */
   readonly closed?: readonly ClosedPart[] | undefined;
+}
+
+/** See snapshot-parts.ts. No service in a part has a UDP port, blocks of addresses or a wildcard host. */
+export interface SnapshotParts {
+  /** Its rows are of type Part. */
+  readonly table: PackedTable;
+  /** For the host, then for each workload: a name that all clients with the same Sight share. */
+  readonly viewers: readonly string[];
+  /** The viewers from which some part hides a port. */
+  readonly limited: readonly string[];
+  /** Ports on which a service of some part may speak HTTP, or takes TLS. */
+  readonly httpPorts: readonly number[];
+  readonly tlsPorts: readonly number[];
+  /** A checksum of all their names. */
+  readonly names: number;
+  /** EndpointSlots.hostHealth of all their endpoints. Data threads do not get it. */
+  readonly hostSlots?: readonly (readonly [host: string, slot: number])[] | undefined;
 }
 
 /** What it sees is what programs of no workload do. */

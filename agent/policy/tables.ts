@@ -4,7 +4,7 @@ import { hostLabel, parseServerName } from "../api/mesh-wire.ts";
 import { SYSTEM_NAMESPACE } from "../api/spiffe.ts";
 import { isLoopback } from "../base/ip-text.ts";
 import { placeText } from "../base/place.ts";
-import { addressesOf } from "./clusters.ts";
+import { addressesOf, type Endpoint } from "./clusters.ts";
 import { ContainerNetworks } from "./container-networks.ts";
 import { defaultHttpRoute, defaultTcpRoute } from "./default-route.ts";
 import { wireName } from "./hosts.ts";
@@ -13,6 +13,7 @@ import { labelsHold } from "./labels.ts";
 import type { HttpRoute, TcpRoute } from "./routing.ts";
 import { portOf, type ServiceAt, ServiceNames } from "./service-names.ts";
 import type { InboundPort, PortView, Service, ServicePort, Snapshot } from "./snapshot.ts";
+import { labelOf, OpenedSnapshot, PART_KEYS } from "./snapshot-parts.ts";
 
 /** A local workload's port. */
 export interface InboundAt {
@@ -35,7 +36,10 @@ const NO_WORKLOAD: Client = { namespace: SYSTEM_NAMESPACE, labels: {} };
 type RoutesOf<R> = Map<ServicePort, readonly R[]>;
 
 export class Tables {
+  /** Its lists grow when a question opens a part (snapshot-parts.ts). Every index that Tables returns is valid in them. */
   readonly snapshot: Snapshot;
+  /** Undefined: the snapshot has no parts. */
+  readonly #opened: OpenedSnapshot | undefined;
   readonly #named: ServiceNames;
   readonly #serviceByAddress = new Map<string, number>();
   /** A list only where an address has several: thousands of lists of one would cost more than all the rest. */
@@ -53,30 +57,82 @@ export class Tables {
   readonly #tcpRoutes: RoutesOf<TcpRoute>[] = [];
   readonly #tlsRoutes: RoutesOf<TcpRoute>[] = [];
 
-  constructor(snapshot: Snapshot) {
+  constructor(given: Snapshot) {
+    this.#opened = given.parts && new OpenedSnapshot(given);
+    const snapshot = this.#opened?.snapshot ?? given;
     this.snapshot = snapshot;
-    this.#named = new ServiceNames(snapshot);
+    this.#named = new ServiceNames(snapshot, (name) => this.openHost(name));
     this.#taken = new Set(snapshot.host.taken);
-    snapshot.services.forEach(({ vip4, vip6, addresses }, i) => {
-      if (vip4 !== undefined) this.#serviceByAddress.set(vip4, i);
-      if (vip6 !== undefined) this.#serviceByAddress.set(vip6, i);
-      if (addresses !== undefined)
-        for (const address of addresses) this.#serviceByAddress.set(address, i);
-    });
-    this.#indexEndpoints();
+    this.#indexServices(0);
+    this.#indexEndpoints(0);
     this.#indexWorkloads();
     this.containers = new ContainerNetworks(snapshot.workloads);
   }
 
+  /** Brings the services that may have this name into the snapshot's lists. `name`: lower case. */
+  openHost(name: string): void {
+    if (this.#opened !== undefined) this.#open(labelOf(name));
+  }
+
+  /** The same for the service of a cluster, by the cluster's name. */
+  openCluster(name: string): void {
+    this.openHost(name.slice(name.lastIndexOf("|") + 1).replace(/:.*/, ""));
+  }
+
+  #open(key: string): void {
+    const { services, endpoints } = this.snapshot;
+    const [service, endpoint] = [services.length, endpoints.length];
+    if (this.#opened?.open(key) !== true) return;
+    this.#indexServices(service);
+    this.#indexEndpoints(endpoint);
+    this.#clusterByEndpoint = undefined;
+  }
+
+  /** The endpoint that has this identity, at this address or behind a gateway of another network. */
+  callerAt(identity: string, address: string): Endpoint | undefined {
+    const { endpoints } = this.snapshot;
+    const isCaller = ({ address: at, mesh }: Endpoint): boolean =>
+      mesh?.identity === identity && (at === address || mesh.gateways !== undefined);
+    if (this.#opened === undefined) return endpoints.find(isCaller);
+    this.#open(PART_KEYS.caller(identity, address));
+    this.#open(PART_KEYS.caller(identity));
+    const found = [...endpoints.keys()].filter((at) => isCaller(endpoints[at] as Endpoint));
+    return endpoints[this.#firstOf(found) ?? -1];
+  }
+
+  /** The one that a whole compile lists first, whichever part was opened first: it lists the endpoints of whole services by their hosts, then
+   *  those that only routes need. */
+  #firstOf(endpoints: readonly number[]): number | undefined {
+    if (endpoints.length < 2) return endpoints[0];
+    const { services, clusters } = this.snapshot;
+    const rankOf = (endpoint: number): string => {
+      const at = this.clusterOfEndpoint(endpoint) ?? -1;
+      const { host, within, ports = [] } = services[clusters[at]?.service ?? -1] ?? {};
+      const pass = !ports.some(({ cluster }) => cluster === at) ? 2 : within === undefined ? 0 : 1;
+      return pass === 1 ? "1" : `${pass}${host}`;
+    };
+    return endpoints.reduce((first, other) => (rankOf(other) < rankOf(first) ? other : first));
+  }
+
+  #serviceAt(address: string): number | undefined {
+    if (this.#opened !== undefined) this.#open(PART_KEYS.address(address));
+    return this.#serviceByAddress.get(address);
+  }
+
+  #endpointsAt(address: string, port: number): number | readonly number[] | undefined {
+    if (this.#opened !== undefined) this.#open(PART_KEYS.endpoint(address, port));
+    return this.#endpointsByAddress.get(address);
+  }
+
   /** By virtual IP, either family, in the text form the kernel's address is shown in. */
   serviceAt(address: string, port: number): ServiceAt | undefined {
-    const service = this.#serviceByAddress.get(address);
+    const service = this.#serviceAt(address);
     return service === undefined ? undefined : portOf(this.snapshot, service, port, false);
   }
 
   /** The same for datagrams. */
   udpServiceAt(address: string, port: number): ServiceAt | undefined {
-    const service = this.#serviceByAddress.get(address);
+    const service = this.#serviceAt(address);
     return service === undefined ? undefined : portOf(this.snapshot, service, port, true);
   }
 
@@ -93,7 +149,7 @@ export class Tables {
 
   #endpointAt(address: string, port: number, isUdp: boolean): number | undefined {
     if (this.#isTaken(address, port, isUdp)) return undefined;
-    const there = this.#endpointsByAddress.get(address);
+    const there = this.#endpointsAt(address, port);
     const found = there === undefined ? undefined : this.#withPort(there, port, isUdp);
     if (found !== undefined) return found;
     const isLocal = isLoopback(address) || this.snapshot.host.addresses.includes(address);
@@ -110,7 +166,7 @@ export class Tables {
 
   /** All that endpointAt() could mean: several services may be at one address. */
   endpointsAt(address: string, port: number): readonly number[] {
-    const there = [this.#endpointsByAddress.get(address) ?? []].flat();
+    const there = [this.#endpointsAt(address, port) ?? []].flat();
     return there.filter((index) => this.#withPort(index, port, false) !== undefined);
   }
 
@@ -226,7 +282,7 @@ export class Tables {
   #localEndpointAt(port: number, isUdp: boolean): number | undefined {
     if (!(isUdp ? this.#udpInboundByPort : this.#inboundByPort).has(port)) return undefined;
     for (const address of this.snapshot.host.addresses) {
-      const found = this.#withPort(this.#endpointsByAddress.get(address) ?? [], port, isUdp);
+      const found = this.#withPort(this.#endpointsAt(address, port) ?? [], port, isUdp);
       if (found !== undefined) return found;
     }
     return undefined;
@@ -237,6 +293,7 @@ export class Tables {
     const isThere = (index: number): boolean =>
       endpoints[index]?.port === port && (endpoints[index]?.isUdp === true) === isUdp;
     if (typeof there === "number") return isThere(there) ? there : undefined;
+    if (this.#opened !== undefined) return this.#firstOf(there.filter(isThere));
     for (const index of there) if (isThere(index)) return index;
     return undefined;
   }
@@ -263,16 +320,28 @@ export class Tables {
     return { workload, port, service: target.service, told };
   }
 
-  #indexEndpoints(): void {
+  /** Of several services at one address the last holds; a whole compile lists them by their hosts. */
+  #indexServices(from: number): void {
+    const { services } = this.snapshot;
+    for (let i = from; i < services.length; i++) {
+      const { host, vip4, vip6, addresses = [] } = services[i] as Service;
+      for (const address of [vip4, vip6, ...addresses]) {
+        if (address === undefined) continue;
+        const rival = this.#opened && services[this.#serviceByAddress.get(address) ?? -1];
+        if (rival === undefined || rival.host <= host) this.#serviceByAddress.set(address, i);
+      }
+    }
+  }
+
+  #indexEndpoints(from: number): void {
     const { endpoints, host } = this.snapshot;
-    endpoints.forEach((endpoint, i) => {
-      for (const address of addressesOf(endpoint, host)) {
+    for (let i = from; i < endpoints.length; i++)
+      for (const address of addressesOf(endpoints[i] as Endpoint, host)) {
         const there = this.#endpointsByAddress.get(address);
         if (there === undefined) this.#endpointsByAddress.set(address, i);
         else if (typeof there === "number") this.#endpointsByAddress.set(address, [there, i]);
         else there.push(i);
       }
-    });
   }
 
   #indexWorkloads(): void {

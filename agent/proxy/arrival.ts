@@ -223,12 +223,9 @@ export function inboundTraffic({ view, at, workload }: Inbound, caller: Caller):
 }
 
 /** The workload the mesh knows at that address under that identity; else only what the identity itself says. */
-function callerParty({ snapshot }: MeshView, { identity, address }: Caller): Party {
+function callerParty({ tables }: MeshView, { identity, address }: Caller): Party {
   if (identity === undefined) return UNKNOWN_PARTY;
-  const known = snapshot.endpoints.find(
-    ({ address: at, mesh }) =>
-      mesh?.identity === identity && (at === address || mesh.gateways !== undefined),
-  );
+  const known = tables.callerAt(identity, address);
   if (known !== undefined) {
     return partyOf(known.workload, known.namespace, identity, known.labels);
   }

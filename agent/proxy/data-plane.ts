@@ -123,7 +123,10 @@ export class DataPlane implements Plane {
     this.context.pathNormalization = snapshot.pathNormalization;
     this.view = view;
     this.outside.follow(snapshot.workloads);
-    const clusters = new Map(snapshot.clusters.map((cluster) => [clusterKeyOf(cluster), cluster]));
+    for (const name of this.book.clusterNames) view.tables.openCluster(name);
+    const clusters = new Map(
+      view.snapshot.clusters.map((cluster) => [clusterKeyOf(cluster), cluster]),
+    );
     const ports = inboundNames(snapshot);
     this.book.refresh((identity, current) => {
       const cluster = clusters.get(clusterKeyOf(current));

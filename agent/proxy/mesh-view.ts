@@ -75,6 +75,11 @@ export class ClusterBook {
     return cluster;
   }
 
+  /** Of the clusters there are. */
+  get clusterNames(): readonly string[] {
+    return [...this.#entries.values()].map(({ cluster }) => cluster.view.name);
+  }
+
   /** Hands the new views to the clusters there are; those that nobody names any more retire. */
   refresh(viewOf: (identity: string, current: ClusterView) => ClusterView | undefined): void {
     for (const [key, { identity, cluster }] of this.#entries) {
@@ -136,8 +141,8 @@ export class MeshView {
   #tlsPorts: Set<number> | undefined;
 
   constructor(snapshot: Snapshot, book: ClusterBook) {
-    this.snapshot = snapshot;
     this.tables = new Tables(snapshot);
+    this.snapshot = this.tables.snapshot;
     this.#book = book;
     const others = snapshot.workloads.findIndex(({ selector }) => selector.is === "others");
     this.#others = others < 0 ? undefined : others;
@@ -231,8 +236,8 @@ function remembered<T>(known: Map<string, T>, key: string, make: () => T): T {
   return made;
 }
 
-function httpPortsOf({ services }: Snapshot): Set<number> {
-  const ports = new Set<number>();
+function httpPortsOf({ services, parts }: Snapshot): Set<number> {
+  const ports = new Set(parts?.httpPorts);
   for (const service of services) {
     for (const { port, protocol } of service.ports)
       if (protocol !== "tcp" && protocol !== "udp") ports.add(port);
@@ -240,8 +245,11 @@ function httpPortsOf({ services }: Snapshot): Set<number> {
   return ports;
 }
 
-const tlsPortsOf = ({ services }: Snapshot): Set<number> =>
-  new Set(services.flatMap(({ ports }) => ports.flatMap(({ port, isTls }) => (isTls ? port : []))));
+const tlsPortsOf = ({ services, parts }: Snapshot): Set<number> =>
+  new Set([
+    ...(parts?.tlsPorts ?? []),
+    ...services.flatMap(({ ports }) => ports.flatMap(({ port, isTls }) => (isTls ? port : []))),
+  ]);
 
 /** The mesh as one local identity sees it. */
 export class ClientView {
@@ -255,8 +263,9 @@ export class ClientView {
   readonly #book: ClusterBook;
   readonly #sight: Sight;
   readonly #listeners: readonly EgressListener[] | undefined;
-  /** Made when first asked for. */
-  #hidden: ReadonlySet<number> | undefined;
+  /** Of the first `#hiddenCount` keys that the sight hides. That list grows when a part is opened. */
+  #hidden: Set<number> | undefined;
+  #hiddenCount = 0;
   readonly #clusters: (UpstreamCluster | undefined)[] = [];
   readonly #plans = new Map<Destination, ForwardPlan>();
 
@@ -293,8 +302,10 @@ export class ClientView {
 
   /** `service`: index into the snapshot's; `port`: the service's own. */
   isBlindTo({ service, port }: Pick<ServiceAt, "service" | "port">): boolean {
-    if (this.#sight.hides === undefined) return false;
-    this.#hidden ??= new Set(this.#sight.hides);
+    const { hides } = this.#sight;
+    if (hides === undefined) return false;
+    this.#hidden ??= new Set();
+    while (this.#hiddenCount < hides.length) this.#hidden.add(hides[this.#hiddenCount++] as number);
     return this.#hidden.has(hiddenKey(service, port));
   }
 

@@ -82,6 +82,7 @@ export function recordLostOutboundTcp(
 function wayAgain(plane: Plane, client: ClientView, facts: OutboundTcpFacts): Way {
   const { clusters } = client.mesh.snapshot;
   const { name, key } = facts.cluster;
+  client.mesh.tables.openCluster(name);
   const exact = clusters.findIndex((one) => one.name === name && clusterKeyOf(one) === key);
   const index = exact < 0 ? clusters.findIndex((one) => one.name === name) : exact;
   const cluster = client.cluster(index) ?? plane.passThrough(client, facts.original);

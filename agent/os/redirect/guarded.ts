@@ -105,7 +105,7 @@ export async function guardedStatus(
   return guard.ok ? ok([...redirect.value, ...guard.value]) : guard;
 }
 
-const isSameButEndpoints = (a: RedirectPlan, b: RedirectPlan): boolean =>
+export const isSameButEndpoints = (a: RedirectPlan, b: RedirectPlan): boolean =>
   JSON.stringify({ ...a, endpoints: [] }) === JSON.stringify({ ...b, endpoints: [] });
 
 const keyOf = (pair: AddressPort): string => pair.join(" ");

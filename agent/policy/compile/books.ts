@@ -43,8 +43,14 @@ export class SlotBook {
     return this.#book.entries;
   }
 
-  draft(): SlotDraft {
-    return new SlotDraft(this.#book.draft());
+  /** `forgotten`: entries that forget() dropped, and that count for this draft again. It frees those that it does not take. */
+  draft(forgotten: readonly (readonly [key: string, slot: number])[] = []): SlotDraft {
+    return new SlotDraft(this.#book.draft(forgotten));
+  }
+
+  /** The caller keeps these entries from now on. Their slots stay in use. */
+  forget(keys: readonly string[]): void {
+    this.#book.forget(keys);
   }
 
   /** The draft's snapshot goes live. Returns slots that change hands: write 0 to each before the swap. */
@@ -100,7 +106,7 @@ class NumberBook {
   readonly #step: number;
   #byKey: ReadonlyMap<string, number> = new Map();
   /** Given up, longest ago first. */
-  #free: readonly number[] = [];
+  #free: number[] = [];
   /** No number from here on was ever used. */
   #next: number;
 
@@ -137,8 +143,15 @@ class NumberBook {
     return Number.isInteger(steps) && steps >= 0 && number <= this.#last;
   }
 
-  draft(): NumberDraft {
-    return new NumberDraft(this.#byKey, this.#free, {
+  forget(keys: readonly string[]): void {
+    if (keys.length === 0) return;
+    const forgotten = new Set(keys);
+    this.#byKey = new Map([...this.#byKey].filter(([key]) => !forgotten.has(key)));
+  }
+
+  draft(more: readonly (readonly [string, number])[] = []): NumberDraft {
+    const before = more.length === 0 ? this.#byKey : new Map([...this.#byKey, ...more]);
+    return new NumberDraft(before, this.#free, {
       next: this.#next,
       last: this.#last,
       step: this.#step,
@@ -149,11 +162,11 @@ class NumberBook {
   adopt(draft: NumberDraft): number[] {
     const kept = draft.taken;
     const reused = new Set(draft.reused);
-    const givenUp = [...this.#byKey]
-      .filter(([key, number]) => !kept.has(key) && !reused.has(number))
-      .map(([, number]) => number);
+    // In place: after days of churn the queue holds most numbers of the range.
+    this.#free.splice(0, draft.reused.length);
+    for (const [key, number] of draft.before)
+      if (!kept.has(key) && !reused.has(number)) this.#free.push(number);
     this.#byKey = kept;
-    this.#free = [...draft.left, ...givenUp];
     this.#next = draft.next;
     return draft.reused;
   }
@@ -162,7 +175,7 @@ class NumberBook {
 class NumberDraft {
   readonly taken = new Map<string, number>();
   readonly reused: number[] = [];
-  readonly #before: ReadonlyMap<string, number>;
+  readonly before: ReadonlyMap<string, number>;
   readonly #free: readonly number[];
   readonly #last: number;
   readonly #step: number;
@@ -176,25 +189,21 @@ class NumberDraft {
     free: readonly number[],
     range: { next: number; last: number; step: number },
   ) {
-    this.#before = before;
+    this.before = before;
     this.#free = free;
     this.#last = range.last;
     this.#step = range.step;
     this.next = range.next;
   }
 
-  get left(): readonly number[] {
-    return this.#free.slice(this.#freeAt);
-  }
-
   keepOnly(keys: ReadonlySet<string>): void {
-    this.#dropped = [...this.#before].flatMap(([key, number]) =>
+    this.#dropped = [...this.before].flatMap(([key, number]) =>
       keys.has(key) || this.reused.includes(number) ? [] : number,
     );
   }
 
   take(key: string): number | undefined {
-    const known = this.taken.get(key) ?? this.#before.get(key);
+    const known = this.taken.get(key) ?? this.before.get(key);
     const number = known ?? this.#fresh();
     if (number !== undefined) this.taken.set(key, number);
     return number;

@@ -1,7 +1,9 @@
 // The agent as its host's resolver: names of the mesh from the snapshot, everything else to the resolvers that were asked, as
 // it came. It needs no server: with all of them gone, names resolve as before. RFC 1035; RFC 5452 (ids and ports nobody guesses).
 import type { Timers } from "../../base/clock.ts";
+import { idsAt, type PackedTable, readRow } from "../../policy/packed-table.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
+import { labelOf, type Part } from "../../policy/snapshot-parts.ts";
 import { type DnsQuery, parseQuery, writeAnswer } from "../../protocol/dns.ts";
 import { type Forwarders, RESOLVER_TIMEOUT_MS, ResolverExchange } from "./resolver-exchange.ts";
 import { ZoneNames } from "./zone-names.ts";
@@ -208,7 +210,8 @@ function findQuestionEnd(bytes: Uint8Array): number | undefined {
 export function namesOf({
   services,
   workloads = [],
-}: Pick<Snapshot, "services"> & Partial<Pick<Snapshot, "workloads">>): ResolveName {
+  parts,
+}: Pick<Snapshot, "services" | "parts"> & Partial<Pick<Snapshot, "workloads">>): ResolveName {
   const table = new Map<string, ServiceAddresses>();
   const own = new Set(
     workloads.flatMap(({ ports }) =>
@@ -223,5 +226,24 @@ export function namesOf({
         table.set(name, { vip4: service.vip4, vip6: own.has(at) ? undefined : service.vip6 });
     }
   }
-  return (name) => table.get(name) ?? "not_ours";
+  const packed = parts && packedNames(parts.table);
+  return (name) => table.get(name) ?? packed?.(name) ?? "not_ours";
+}
+
+/** Labels whose names are kept unpacked. Programs may resolve thousands of names that they never dial. */
+const LABELS_MAX = 256;
+
+function packedNames(table: PackedTable): ResolveName {
+  const byLabel = new Map<string, ResolveName>();
+  return (name) => {
+    const label = labelOf(name);
+    const known = byLabel.get(label);
+    if (known !== undefined) return known(name);
+    const services = idsAt(table, label).flatMap((id) => readRow<Part>(table, id)?.services ?? []);
+    if (services.length === 0) return "not_ours";
+    if (byLabel.size >= LABELS_MAX) byLabel.clear();
+    const resolve = namesOf({ services });
+    byLabel.set(label, resolve);
+    return resolve(name);
+  };
 }

@@ -1,0 +1,123 @@
+// Which services a unit can concern, by the first labels of their hosts. All names of a service share that label, so a name resolves the same
+// way whether or not services of other labels are compiled. An answer may be too wide, never too narrow: test/parts/ compares with whole compiles.
+import type { ResourceDocument, UnitBody } from "../../api/session.ts";
+import { type Labels, labelsHold } from "../labels.ts";
+import { labelOf } from "../snapshot-parts.ts";
+
+export interface Reach {
+  /**
+   * - `part`: compiled only together with its labels.
+   * - `core`: compiled at every change, and so are its labels.
+   * - `wide`: the same, and its own change concerns every service.
+   * - `whole`: it refers to every service, so that none is packed while it exists.
+   */
+  readonly is: "part" | "core" | "wide" | "whole";
+  readonly labels: readonly string[];
+}
+
+/** What the core's resources mean for other units. Without it only `wide` and `whole` are told apart reliably from the rest. */
+export interface ReachContext {
+  readonly servesGateways: boolean;
+  /** Of ServiceEntries, which pick workloads from the endpoints of all services. */
+  readonly selectors: readonly { readonly namespace: string; readonly labels: Labels }[];
+}
+
+export function reachOf(body: UnitBody, context?: ReachContext): Reach {
+  switch (body.is) {
+    case "service":
+      return ofHosts([body.service.host]);
+    case "endpoints": {
+      const isPicked = context?.selectors.some(({ namespace, labels }) =>
+        body.endpoints.some((one) => one.namespace === namespace && labelsHold(labels, one.labels)),
+      );
+      return ofHosts([body.service], isPicked === true ? "core" : "part");
+    }
+    case "resource":
+      return ofResource(body.resource, context);
+    case "step":
+      return { is: "core", labels: [] };
+    default:
+      return { is: "wide", labels: [] };
+  }
+}
+
+/** They change only workloads of this host. */
+const POLICIES = [
+  ...["AuthorizationPolicy", "RequestAuthentication", "RateLimit", "ConcurrencyLimit"],
+  ...["ProxyConfig", "WorkloadEntry"],
+];
+/** They change only this host's workloads and gateways, and the services that they name. */
+const NAMING = [
+  ...["Workload", "Rollout", "GatewayClass", "ListenerSet", "ReferenceGrant", "BackendTLSPolicy"],
+];
+
+function ofResource({ kind, metadata, spec }: ResourceDocument, context?: ReachContext): Reach {
+  const at = (...names: string[]): unknown[] => valuesAt(spec, names);
+  const isSelecting = at("workloadSelector").length > 0;
+  if (kind === "VirtualService") return ofVirtualService(metadata.name, spec, context);
+  if (kind === "DestinationRule") return ofHosts(at("host"), isSelecting ? "wide" : "part");
+  // Routes and policies of the Gateway API name a ServiceEntry by the resource's name.
+  if (kind === "ServiceEntry")
+    return ofHosts([metadata.name, at("hosts")], isSelecting ? "wide" : "part");
+  if (POLICIES.includes(kind))
+    return { is: "core", labels: labelsIn(at("targetRef", "targetRefs")) };
+  if (kind.endsWith("Route")) {
+    const parents = at("parentRefs").flat() as readonly { readonly kind?: unknown }[];
+    const refs = at("parentRefs", "backendRefs", "backendRef").flat();
+    return parents.every((parent) => parent?.kind === "Service")
+      ? ofHosts(refs.map((ref) => (ref as { readonly name?: unknown })?.name))
+      : { is: "core", labels: labelsIn(spec) };
+  }
+  return { is: reachOfOther(kind, spec, context), labels: labelsIn(spec) };
+}
+
+function reachOfOther(kind: string, spec: unknown, context?: ReachContext): Reach["is"] {
+  if (kind === "Gateway") {
+    const passesAll = valuesAt(spec, ["mode"]).includes("AUTO_PASSTHROUGH");
+    return passesAll && context?.servesGateways !== false ? "whole" : "core";
+  }
+  if (kind === "Sidecar") {
+    // A listener that is called explicitly lists its services.
+    const ways = valuesAt(valuesAt(spec, ["egress"]), ["bind", "captureMode"]);
+    return ways.every((one) => one === "DEFAULT" || one === "IPTABLES") ? "wide" : "whole";
+  }
+  return NAMING.includes(kind) ? "core" : "wide";
+}
+
+function ofVirtualService(name: string, spec: unknown, context?: ReachContext): Reach {
+  const gateways = textsIn(valuesAt(spec, ["gateways"]));
+  const hosts = textsIn(valuesAt(spec, ["hosts"]));
+  const own = textsIn((spec as { readonly gateways?: unknown })?.gateways);
+  const isForMesh = own.length === 0 || own.includes("mesh");
+  // Its routes would be those of any service, and would lead to clusters of another part.
+  if (isForMesh && hosts.some((host) => host.startsWith("*"))) return { is: "whole", labels: [] };
+  const isServed = context?.servesGateways === true && gateways.some((one) => one !== "mesh");
+  const delegates = valuesAt(valuesAt(spec, ["delegate"]), ["name"]);
+  const named = [name, hosts.filter((host) => host !== "*"), valuesAt(spec, ["host"]), delegates];
+  return ofHosts(named, isServed ? "core" : "part");
+}
+
+function ofHosts(hosts: unknown, is: Reach["is"] = "part"): Reach {
+  const labels = labelsIn(hosts);
+  return { is: labels.includes("*") ? "wide" : is, labels };
+}
+
+/** Of every text in it, read as a host or as `NAMESPACE/HOST`. */
+const labelsIn = (value: unknown): string[] => [
+  ...new Set(textsIn(value).map((text) => labelOf(text.toLowerCase().replace(/^.*\//s, "")))),
+];
+
+function textsIn(value: unknown): string[] {
+  if (typeof value === "string") return [value];
+  return typeof value === "object" && value !== null ? Object.values(value).flatMap(textsIn) : [];
+}
+
+/** The values of all fields with these names, at any depth. */
+function valuesAt(value: unknown, names: readonly string[], found: unknown[] = []): unknown[] {
+  if (typeof value !== "object" || value === null) return found;
+  for (const [name, field] of Object.entries(value)) {
+    if (names.includes(name)) found.push(field);
+    valuesAt(field, names, found);
+  }
+  return found;
+}

@@ -1,0 +1,299 @@
+// An agent that packs services and compiles only what a change concerns, beside one that compiles everything (record 84).
+import { afterAll, expect, test } from "bun:test";
+import { cpSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import type { Unit } from "../../agent/api/session.ts";
+import { SeededRandom } from "../../agent/base/clock.ts";
+import { SILENT_LOG } from "../../agent/base/log.ts";
+import { ConfigPlane } from "../../agent/control/config-plane.ts";
+import { endpointPairsOf } from "../../agent/control/redirect-input.ts";
+import { DiskSnapshotStore, type SnapshotStore } from "../../agent/control/snapshot-store.ts";
+import { compile } from "../../agent/policy/compile/compile.ts";
+import { hiddenKey, type Snapshot } from "../../agent/policy/snapshot.ts";
+import { changedPlaces, wholeSnapshot } from "../../agent/policy/snapshot-parts.ts";
+import { Tables } from "../../agent/policy/tables.ts";
+import { TextPacker, unpack } from "../../agent/policy/text-packer.ts";
+import { namesOf } from "../../agent/proxy/names/names.ts";
+import { fullTierTest } from "../support/full-tier.ts";
+import { ADDRESSES, ChangingMesh, HOST, NAMES, PORTS } from "./changing-mesh.ts";
+
+const root = mkdtempSync(`${tmpdir()}/ironmesh-parts-`);
+afterAll(() => rmSync(root, { recursive: true }));
+
+const NO_DISK: SnapshotStore = {
+  ...{ save: async () => {}, append: async () => {}, loadPorts: async () => [] },
+  ...{ loadCompiled: async () => undefined, loadSources: async () => undefined },
+};
+const diskAt = (stateDir: string, build = "now") =>
+  new DiskSnapshotStore({ stateDir, build }, { log: SILENT_LOG });
+
+class Host {
+  readonly plane: ConfigPlane;
+  /** Services in each compile. */
+  readonly compiled: number[] = [];
+
+  constructor(packsFromServices: number, store = NO_DISK) {
+    // So few slots that they change hands.
+    const config = { host: HOST, slotFirst: 0, slotCapacity: 3_000, packsFromServices };
+    this.plane = new ConfigPlane(config, {
+      ...{ store, log: SILENT_LOG, hostAddresses: () => ADDRESSES.slice(0, 1) },
+      ...{ clearSlots() {}, onSnapshot() {} },
+      steps: { judge: async () => "pending", follow() {} },
+      compile: (input) => {
+        this.compiled.push(input.services.length);
+        return compile(input);
+      },
+    });
+  }
+
+  get snapshot(): Snapshot {
+    return this.plane.snapshot as Snapshot;
+  }
+
+  /** As a server sends it: without the units that the agent has. */
+  accept(version: number, all: readonly Unit[]) {
+    const units = all.map(({ hash }) => hash);
+    const manifest = { epoch: 1, version, host: HOST, units, issuedAtMs: 0 };
+    const signed = { payload: JSON.stringify(manifest), signature: "", certificates: [] };
+    const has = new Set(this.plane.unitHashes);
+    const arrived = all.flatMap((unit) => (has.has(unit.hash) ? [] : [[unit.hash, unit] as const]));
+    return this.plane.accept(manifest, signed, new Map(arrived));
+  }
+
+  async boot(): Promise<this> {
+    await this.plane.bootCompiled();
+    await this.plane.bootSources();
+    return this;
+  }
+}
+
+/** The value with what each index means in its place, and without slots. */
+function meaning(snapshot: Snapshot, value: unknown): unknown {
+  const { services, clusters, endpoints } = snapshot;
+  const text = JSON.stringify(value, (name, field) => {
+    if (name === "slots" || name === "slot") return undefined;
+    if (name === "hides")
+      return field?.map((key: number) => `${services[key >>> 16]?.host}:${key & 65_535}`).sort();
+    if (name === "endpoints") return field.map((index: number) => endpoints[index]);
+    if (typeof field !== "number") return field;
+    if (name === "cluster" || name === "bare") return clusters[field];
+    return name === "service" || name === "within" ? services[field]?.host : field;
+  });
+  return text && JSON.parse(text);
+}
+
+function contentOf(given: Snapshot): unknown {
+  const snapshot = wholeSnapshot(given);
+  const { services, clusters, endpoints, ...head } = snapshot;
+  const sorted = [...services].sort((a, b) => (a.host < b.host ? -1 : 1));
+  return meaning(snapshot, [head, sorted, clusters.length, endpoints.length]);
+}
+
+/** Each question goes to tables in which no part is open yet, and to tables in which other questions opened some. */
+function answersOf(given: Snapshot, whole: Snapshot, seed: number): unknown[] {
+  const random = new SeededRandom(seed);
+  const pick = <T>(values: readonly T[]): T =>
+    values[Math.floor(random.unit() * values.length)] as T;
+  const used = new Tables(given);
+  const resolve = namesOf(given);
+  return Array.from({ length: 6 }, () => {
+    const service = pick(whole.services);
+    const [name, port] = [pick([...service.names, `${pick(NAMES)}.example`]), pick(PORTS)];
+    const address = pick([...ADDRESSES, "127.0.0.1", service.vip4 ?? "", service.vip6 ?? ""]);
+    const questions = [
+      (tables: Tables) => tables.serviceAt(address, port),
+      (tables: Tables) => tables.serviceAround(address, port),
+      (tables: Tables) => tables.serviceByHost(`${name.toUpperCase()}:1`, port),
+      (tables: Tables) => tables.serviceByServerName(name, 443),
+      (tables: Tables) => tables.callerAt("spiffe://mesh/ns/default/sa/app", address),
+      (tables: Tables) => ({
+        cluster: tables.clusterOfEndpoint(tables.endpointAt(address, port) ?? -1),
+        count: tables.endpointsAt(address, port).length,
+      }),
+      (tables: Tables) => {
+        const index = tables.serviceByHost(name, 80)?.service ?? -1;
+        const { host, workloads } = tables.snapshot;
+        const key = hiddenKey(index, 80);
+        return [host, ...workloads].map(({ hides }) => hides?.includes(key) ?? "sees all");
+      },
+    ];
+    const asked = (tables: Tables, ask: (typeof questions)[number]) =>
+      meaning(tables.snapshot, ask(tables));
+    const answers = questions.map((ask) => [asked(new Tables(given), ask), asked(used, ask)]);
+    return [name, address, port, resolve(name), answers];
+  });
+}
+
+/** The owner of each slot. Throws if a slot has two. */
+function slotOwners(given: Snapshot): Map<number, string> {
+  const { clusters, endpoints } = wholeSnapshot(given);
+  const owned = [
+    ...clusters.map(({ slots, name }) => [slots.connections, name] as const),
+    ...endpoints.map(({ slots, id }) => [slots.active, id] as const),
+  ];
+  expect(new Map(owned).size).toBe(owned.length);
+  const owners = new Map(owned);
+  const told = [...(given.parts?.hostSlots ?? [])];
+  for (const { host, slots } of given.endpoints)
+    if (host !== undefined) told.push([host, slots.hostHealth ?? -1]);
+  for (const [, slot] of told) expect(owners.has(slot)).toBe(false);
+  for (const { host, slots } of endpoints)
+    expect(slots.hostHealth).toBe(new Map(told).get(host ?? ""));
+  return owners;
+}
+
+/** What comes into the redirect's sets and what leaves them. */
+function pairChanges(versions: readonly [Snapshot, Snapshot]): string[][] {
+  const [before = [], after = []] = versions.map((one) => endpointPairsOf(one, []).map(String));
+  const without = (some: string[], others: string[]) => some.filter((one) => !others.includes(one));
+  return [without(after, before).sort(), without(before, after).sort()];
+}
+
+/** Returns how many versions needed no whole compile. */
+async function compare(seed: number, steps: number): Promise<number> {
+  const mesh = new ChangingMesh(seed);
+  const [packing, plain] = [new Host(0), new Host(Number.POSITIVE_INFINITY)];
+  let partial = 0;
+  for (let version = 1; version <= steps; version++, mesh.change()) {
+    const [before, plainBefore] = [packing.plane.snapshot, plain.plane.snapshot];
+    const { units } = mesh;
+    const outcome = await plain.accept(version, units);
+    expect([seed, version, await packing.accept(version, units)]).toEqual([seed, version, outcome]);
+    if (!outcome.ok) {
+      mesh.undo();
+      continue;
+    }
+    const [now, whole] = [packing.snapshot, plain.snapshot];
+    expect([seed, version, contentOf(now)]).toEqual([seed, version, contentOf(whole)]);
+    const answers = answersOf(whole, whole, version);
+    expect([seed, version, answersOf(now, whole, version)]).toEqual([seed, version, answers]);
+    const owners = slotOwners(now);
+    const narrowed = before && changedPlaces(before, now);
+    if (narrowed === undefined || before === undefined || plainBefore === undefined) continue;
+    partial++;
+    expect(pairChanges(narrowed)).toEqual(pairChanges([plainBefore, whole]));
+    const kept = (old: Snapshot, next: Map<number, string>) =>
+      [...slotOwners(old)].flatMap(([slot, owner]) => (next.get(slot) === owner ? owner : []));
+    expect(kept(before, owners).sort()).toEqual(kept(plainBefore, slotOwners(whole)).sort());
+  }
+  return partial;
+}
+
+test("packed services and partial compiles give what a whole compile gives", async () => {
+  expect(await compare(1, 25)).toBeGreaterThan(8);
+});
+
+fullTierTest()(
+  "the same holds for many meshes",
+  async () => {
+    let partial = 0;
+    for (let seed = 2; seed < 12; seed++) partial += await compare(seed, 100);
+    expect(partial).toBeGreaterThan(400);
+  },
+  600_000,
+);
+
+/** The first mesh, with other endpoints of its last service. */
+function unitsAt(version: number, ...more: readonly Unit[]): readonly Unit[] {
+  const first = new ChangingMesh(3).units;
+  const endpoint = {
+    ...{ address: `10.1.0.${version}`, host: "far", workload: "n", namespace: "default" },
+    ...{ serviceAccount: "n", labels: {}, weight: 1, ports: [{ port: 80, targetPort: 80 }] },
+  };
+  const endpoints = [{ ...endpoint, hasAgent: true }];
+  const body = JSON.stringify({ is: "endpoints", service: "n.default.mesh", endpoints });
+  const hash = new Bun.CryptoHasher("sha256").update(body).digest("hex");
+  return [...first.slice(0, -1), { hash, body }, ...more];
+}
+
+test("a change of endpoints compiles one service beside the host's own, and a question opens one", async () => {
+  const host = new Host(0);
+  for (const version of [1, 2]) await host.accept(version, unitsAt(version));
+  const own = host.snapshot.services.length;
+  expect(own).toBeLessThan(NAMES.length / 2);
+  expect(host.compiled).toEqual([NAMES.length, own + 1]);
+  const tables = new Tables(host.snapshot);
+  expect(tables.endpointAt("10.1.0.1", 80)).toBeUndefined();
+  expect(tables.endpointAt("10.1.0.2", 80)).toBeDefined();
+  expect(tables.snapshot.services).toHaveLength(own + 1);
+});
+
+test("a pending step is undone in packed services too", async () => {
+  const host = new Host(0);
+  await host.accept(1, unitsAt(1));
+  const before = contentOf(host.snapshot);
+  await host.accept(2, unitsAt(2, { hash: "step", body: '{"is":"step","step":{}}' }));
+  expect(contentOf(host.snapshot)).not.toEqual(before);
+  expect(await host.plane.fallBack()).toBe(true);
+  expect(contentOf(host.snapshot)).toEqual(before);
+});
+
+/** Three versions, two of them appended. `crashed`: a copy of the files at that moment. */
+async function storedThree() {
+  const stateDir = mkdtempSync(`${root}/state-`);
+  const disk = diskAt(stateDir);
+  let written = Promise.withResolvers<void>();
+  const store = {
+    ...NO_DISK,
+    save: (...what) => disk.save(...what).then(written.resolve),
+    append: (change) => disk.append(change).then(written.resolve),
+  } satisfies SnapshotStore;
+  const host = new Host(0, store);
+  for (const version of [1, 2, 3]) {
+    written = Promise.withResolvers();
+    await host.accept(version, unitsAt(version));
+    await written.promise;
+  }
+  const crashed = `${stateDir}-crashed`;
+  cpSync(stateDir, crashed, { recursive: true });
+  return { host, stateDir, crashed, log: `${crashed}/snapshot/changes.log` };
+}
+
+test("after a crash the agent serves the last appended version, never the older snapshot", async () => {
+  const { host, crashed, log } = await storedThree();
+  const next = new Host(0, diskAt(crashed));
+  expect(await next.plane.bootCompiled()).toBe(false);
+  await next.plane.bootSources();
+  expect(contentOf(next.snapshot)).toEqual(contentOf(host.snapshot));
+  await next.plane.settled();
+  expect(existsSync(log)).toBe(false);
+});
+
+test("a torn last change leaves the version before it", async () => {
+  const { crashed, log } = await storedThree();
+  writeFileSync(log, readFileSync(log, "utf8").slice(0, -9));
+  const next = await new Host(0, diskAt(crashed)).boot();
+  expect(next.snapshot.version).toBe(2);
+  await next.plane.settled();
+});
+
+test("an agent that ends leaves whole files, which its own build serves as they are and another build compiles", async () => {
+  const { host, stateDir, log } = await storedThree();
+  await host.plane.settled();
+  expect(existsSync(`${stateDir}/snapshot/changes.log`)).toBe(false);
+  const same = await new Host(0, diskAt(stateDir)).boot();
+  expect([same.compiled, contentOf(same.snapshot)]).toEqual([[], contentOf(host.snapshot)]);
+  for (const one of [host, same]) await one.accept(4, unitsAt(4));
+  expect(same.compiled).toEqual(host.compiled.slice(-1));
+  expect(contentOf(same.snapshot)).toEqual(contentOf(host.snapshot));
+  slotOwners(same.snapshot);
+  for (const one of [host, same]) await one.plane.settled();
+  // An older agent rewrites the whole files and leaves the changes of before where they are.
+  cpSync(log, `${stateDir}/snapshot/changes.log`);
+  const other = await new Host(Number.POSITIVE_INFINITY, diskAt(stateDir, "other")).boot();
+  expect(contentOf(other.snapshot)).toEqual(contentOf(host.snapshot));
+  await other.plane.settled();
+});
+
+test("every text is unpacked as it was", () => {
+  const random = new SeededRandom(1);
+  const words = ["", "a", "aaaaaaaaaaaa", "äö😀", '{"host":"', "reviews.default.mesh", "\u0000"];
+  const textOf = (length: number) =>
+    Array.from({ length }, () => words[Math.floor(random.unit() * words.length)]).join("");
+  for (const length of [0, 1, 300]) {
+    const dictionary = new TextEncoder().encode(textOf(length));
+    const packer = new TextPacker(dictionary);
+    for (const text of [0, 1, 2, 5, 20_000, 3, 50].map(textOf))
+      expect(unpack(dictionary, packer.pack(text))).toBe(text);
+  }
+});
