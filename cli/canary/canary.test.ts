@@ -1,5 +1,8 @@
 // Waves, verdicts and the command's flow. test/vm/canary.test.ts runs the command against real agents.
 import { expect, test } from "bun:test";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import {
   type HostUpgrade,
   NOT_CONNECTED,
@@ -7,6 +10,7 @@ import {
   type UpgradeOrder,
 } from "../../agent/api/upgrades.ts";
 import { meshctl } from "../../test/support/cli-terminal.ts";
+import { ReportingMesh } from "../../test/support/reporting-mesh.ts";
 import { type CanaryPlan, runCanary } from "./canary.ts";
 import { severalServers } from "./several-servers.ts";
 import { findRises } from "./verdict.ts";
@@ -174,4 +178,17 @@ test.each([
 ])("upgrade %s is rejected", async (words, message) => {
   const { exitCode, err } = await meshctl(["upgrade", ...words.split(" ")]);
   expect([exitCode, err]).toEqual([2, expect.stringContaining(message)]);
+});
+
+test("--also-server uses the context's CA and token, and a server that is down stops the upgrade", async () => {
+  const [mesh, directory] = [await ReportingMesh.start(), mkdtempSync(join(tmpdir(), "im-also-"))];
+  const how = { env: { IRONMESH_CONFIG: join(directory, "contexts.json") } };
+  const { url, caSha256, operatorTokenFile } = mesh.registry;
+  await meshctl(["login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile], how);
+  const withServer = (also: string) => meshctl(["upgrade", "--canary", "--also-server", also], how);
+  const [up, down] = [await withServer(url), await withServer("https://127.0.0.1:1")];
+  await mesh.close();
+  rmSync(directory, { recursive: true });
+  expect(up).toMatchObject({ exitCode: 0, out: expect.stringContaining("nothing to upgrade") });
+  expect(down).toMatchObject({ exitCode: 1, err: expect.stringContaining("127.0.0.1:1") });
 });

@@ -22,6 +22,7 @@ const CLOUD: ImageRecipe = {
 };
 const SEED = "/var/lib/cloud/seed/nocloud";
 const TOKEN_FILE = "/etc/ironmesh/join-token";
+const UNTIL_UNIT_ENDS = "while systemctl -q is-active ironmesh-join; do sleep 0.2; done";
 const APP = `[Service]\nUser=www-data\nWorkingDirectory=/srv\nExecStart=python3 -m http.server 8080\n[Install]\nWantedBy=multi-user.target\n`;
 
 let hosts: Hosts;
@@ -156,9 +157,7 @@ test.skipIf(!isHere)(
     );
     await Promise.all([a, b].map((machine) => machine.sh("systemctl stop ironmesh-agent")));
     await eventually("both are removed", async () => (await members()) === "", 60_000);
-    await b.sh(
-      "systemctl start ironmesh-join; while systemctl -q is-active ironmesh-join; do sleep 0.2; done",
-    );
+    await b.sh(`systemctl start ironmesh-join; ${UNTIL_UNIT_ENDS}`);
     expect(await members()).toBe("");
     for (const machine of [a, b]) await machine.sh("systemctl start ironmesh-agent");
     await untilJoinedAgain(b, /web-b/);
@@ -176,6 +175,8 @@ test.skipIf(!isHere)(
     await runOrThrow(["cp", "-a", b.path(state), a.path(state)]);
     await a.start();
     await untilJoinedAgain(a, /^web-b web-ip-10-79-1-1 web-ip-10-79-1-1-\w{6}$/);
+    // The clone's old agent serves until the unit restarts it, which happens after the join.
+    await a.sh(`${UNTIL_UNIT_ENDS}; meshctl host wait --timeout 90s`);
     await untilBCallsA();
     await untilBCallsA(`http://${ADDRESS.a}:8080/`);
     const calls =
