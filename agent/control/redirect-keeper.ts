@@ -73,6 +73,8 @@ export class RedirectKeeper {
   readonly #old: OldConnections;
   readonly #open: OpenPorts;
   #snapshot: Snapshot | undefined;
+  /** The newest snapshot, which may still wait in the queue. A change of the host must not queue an older one behind it. */
+  #newest: Snapshot | undefined;
   /** When devices were looked at last. */
   #addresses = "";
   #isResting = false;
@@ -148,6 +150,7 @@ export class RedirectKeeper {
   /** Resolves when the kernel is as this snapshot wants it; an error leaves what was. */
   follow(snapshot: Snapshot): Promise<Result<void, string>> {
     this.#isResting = false;
+    this.#newest = snapshot;
     const done = this.#queue.then(() => this.#follow(snapshot));
     this.#queue = done;
     return done;
@@ -160,7 +163,7 @@ export class RedirectKeeper {
   ): Promise<Result<void, string>> {
     this.#settings = { ...this.#settings, resolvers };
     if (hasSets || this.#snapshot === undefined || this.#isResting) return ok(undefined);
-    return await this.follow(this.#snapshot);
+    return await this.follow(this.#newest ?? this.#snapshot);
   }
 
   /** Another program may have changed the host: looks now instead of in a second. */
@@ -289,7 +292,7 @@ export class RedirectKeeper {
 
   async #followChange(snapshot: Snapshot): Promise<void> {
     const { log } = this.#deps;
-    const done = await this.follow(snapshot);
+    const done = await this.follow(this.#newest ?? snapshot);
     if (!done.ok) log.error("the redirect is not as it should be", { reason: done.error });
     else
       log.info("a workload's user, slice or cgroup, a container bridge or firewalld came or went", {

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { hostRunner } from "../os/redirect/runner.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
-import type { RedirectSettings } from "./redirect-input.ts";
+import type { HostOwners, RedirectSettings } from "./redirect-input.ts";
 import { ownerOfDirectory, runRedirect } from "./redirect-tool.ts";
 
 const settings: RedirectSettings = {
@@ -87,4 +87,18 @@ test("an agent that would run as root is refused: its traffic could not be told 
 test("the agent is who owns its state", () => {
   expect(ownerOfDirectory(import.meta.dir)).toBeNumber();
   expect(ownerOfDirectory(`${import.meta.dir}/nonexistent`)).toBeUndefined();
+});
+
+test("a container in the host's network gets a rule by its cgroup, and is named where none can match", async () => {
+  const { snapshot } = JSON.parse(readFileSync(golden, "utf8"));
+  const selector = { is: "container", container: "jobs" };
+  const given = deps({ ...snapshot, workloads: [{ ...snapshot.workloads[0], selector }] });
+  const planWith = async (cgroupOf: NonNullable<HostOwners["cgroupOf"]>): Promise<string> => {
+    const owners = { ...given.owners, cgroupOf, cgroupOfContainer: () => "docker/1f0c" };
+    const outcome = await runRedirect("plan", settings, { ...given, owners });
+    return outcome.is === "done" ? outcome.text : "";
+  };
+  const ofVersion2 = await planWith((path) => ({ is: "cgroup", path, inode: 1 }));
+  expect(ofVersion2).toContain('socket cgroupv2 level 2 "docker/1f0c"');
+  expect(await planWith(() => undefined)).toContain("no net_cls class id for container jobs");
 });

@@ -125,7 +125,7 @@ async function shareMounts(hosts: Hosts): Promise<void> {
 suite("Nomad tasks", () => {
   /** Nomad moves its executors there when a task ends; systemd makes it on a real host. */
   const initScope = `${cgroupRoot()}/init.scope`;
-  const hadInitScope = existsSync(initScope);
+  const madeByTest = [initScope, "/opt/containerd"].filter((path) => !existsSync(path));
   let files: ServerFiles;
   let mesh: Mesh;
   let dockerd: ChildProcess;
@@ -185,7 +185,7 @@ suite("Nomad tasks", () => {
     );
     await mesh?.hosts.run("a", ["rmdir", "/sys/fs/cgroup/freezer/nomad"], { uid: 0 });
     await mesh?.down();
-    const directories = [`${cgroupRoot()}/${ROOT}`, ...(hadInitScope ? [] : [initScope])];
+    const directories = [`${cgroupRoot()}/${ROOT}`, ...madeByTest];
     spawnSync("sh", ["-c", `echo 1 > ${cgroupRoot()}/${ROOT}/cgroup.kill`]);
     const remove = () => spawnSync("find", [...directories, "-depth", "-type", "d", "-delete"]);
     await untilText("gone", async () => (remove() && directories.some(existsSync) ? "" : "gone"));

@@ -15,11 +15,15 @@ export function checkWorkloads(facts: Facts): readonly Finding[] {
     warning(
       "missing",
       `${text}: no process has its identity until then; the agent looks every second`,
-      "make it (useradd -r USER; systemctl enable --now SLICE; docker start CONTAINER), or correct the Workload's `process`",
+      "make it (useradd -r USER; systemctl enable --now SLICE; docker start CONTAINER), or correct the Workload's `process`; for a task see docs/platforms.md",
     ),
   );
   const conflicts = (agentOf(facts)?.status.redirect.conflicts ?? []).map((text) =>
-    error("conflict", text, "correct the Workload's `process` or port; all others hold"),
+    error(
+      "conflict",
+      text,
+      "correct the Workload's `process` or port; for a task see docs/platforms.md; all others hold",
+    ),
   );
   return [...missing, ...conflicts, ...neighbours(facts), ...listeners(facts)];
 }
