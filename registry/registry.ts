@@ -10,6 +10,8 @@ import { type Clock, SeededRandom, type Timer, type Timers } from "../agent/base
 import type { Log } from "../agent/base/log.ts";
 import { GossipSession } from "../agent/control/gossip-session.ts";
 import { PoolList } from "../agent/control/pool-list.ts";
+import { postJson } from "../agent/control/server-client.ts";
+import { serverTls } from "../agent/control/server-tls.ts";
 import { WATCHED_BY_OTHERS } from "../agent/membership/neighbours.ts";
 import { hostAddresses, listensIpv6 } from "../agent/os/host-facts.ts";
 import { openSigningKey, signText } from "../agent/pki/signature.ts";
@@ -25,7 +27,7 @@ import { SecretBook } from "./credentials/kept-secrets.ts";
 import { isLive, Live } from "./dashboard/live.ts";
 import { dashboardRoutes } from "./dashboard/routes.ts";
 import { OperatorSessions } from "./dashboard/sessions.ts";
-import { createApp, routesOf } from "./http/app.ts";
+import { createApp, READY_PATH, routesOf } from "./http/app.ts";
 import { keepTokenFile, makeLocalDoor } from "./http/first-operator.ts";
 import { graphNow } from "./http/graph.ts";
 import { Limits } from "./http/limits.ts";
@@ -44,6 +46,7 @@ import { Hub } from "./push/hub.ts";
 import { Mesh } from "./push/mesh.ts";
 import { NO_FACTS } from "./push/mesh-facts.ts";
 import { RolloutKeeper } from "./push/rollout-keeper.ts";
+import { ServerPresence } from "./push/server-presence.ts";
 import { StepKeeper } from "./push/step-keeper.ts";
 import { storedPart } from "./sources/part-change.ts";
 import { Sources } from "./sources/sources.ts";
@@ -201,13 +204,25 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       state: () => store.state(),
       discover: (source, compute) => mesh.discover(source, compute),
     });
+    const presence = new ServerPresence({
+      ...{ store, timers, log },
+      ownUrls: () => names.urls(port),
+      hostCount: () => hub.latest?.hosts.length ?? 0,
+      onList: (list) => hub.publishServers(list),
+      isReadyAt: async (url) => {
+        const trust = { trustDomain: config.trustDomain, roots: issuer.trustBundle };
+        return (await postJson(new URL(READY_PATH, url), {}, serverTls(trust, undefined))).ok;
+      },
+      handOver: () => hub.handOver(),
+    });
     const door = makeLocalDoor(config.stateDir);
     const app = createApp({
       ...{ store, mesh, hub, edges, issuer, clock, log, limits },
       ...adoption,
       ...{ secrets, orders, people, logins },
       version: process.env["IRONMESH_VERSION"] ?? "0.0.0-dev",
-      servers: () => names.urls(port),
+      servers: () => presence.urls,
+      isReady: () => presence.isReady,
       members: () => gossip?.members ?? [],
       rollouts: () => rollouts?.views() ?? [],
       restless: (host) => addresses?.restless(host),
@@ -250,6 +265,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       listener.rotate(tlsOf(renewed, issuer));
     });
     void orders.look();
+    await presence.start();
     await sources.start(config.sources ?? { sources: [] }, config.consul);
     catalogLink = await followCatalog(config, deps, { store, hub });
     addresses = followHosts(deps, { hub, mesh }, gossip, isElsewhere);
@@ -272,6 +288,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         steps.stop();
         addresses?.stop();
         absent.stop();
+        await presence.stop();
         await sources.stop();
         await catalogLink?.end();
         keys.cancel();

@@ -1,12 +1,13 @@
 // The text of a join token: `im1.` + base64url (RFC 4648 5, no padding) of the JSON of a JoinToken. Trust begins here, so the
 // whole is checked before a byte of it is used; what is wrong is told without showing the secret.
 import { err, ok, type Result } from "../base/result.ts";
+import { isHttpsUrl, SERVERS_MAX } from "./server-list.ts";
 import type { JoinToken } from "./session.ts";
 import { SYSTEM_NAMESPACE } from "./spiffe.ts";
 
 export const JOIN_TOKEN_PREFIX = "im1.";
 export const JOIN_TOKEN_BYTES_MAX = 16_384;
-export const TOKEN_SERVERS_MAX = 16;
+export const TOKEN_SERVERS_MAX = SERVERS_MAX;
 export const TOKEN_ACCOUNTS_MAX = 256;
 export const TOKEN_ADDRESSES_MAX = 16;
 
@@ -99,11 +100,3 @@ const isTextList = (value: unknown, countMax: number): value is readonly string[
   Array.isArray(value) &&
   value.length <= countMax &&
   value.every((item) => typeof item === "string");
-
-/** Origin only: a path or credentials in it would be sent where nobody meant them to go. */
-function isHttpsUrl(text: string): boolean {
-  const url = URL.parse(text);
-  return (
-    url?.protocol === "https:" && url.pathname === "/" && url.username === "" && url.search === ""
-  );
-}

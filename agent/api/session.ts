@@ -8,6 +8,7 @@ import type { DeltaMessage, PacksMessage } from "./deltas.ts";
 import type { EdgeReport } from "./edges.ts";
 import type { GossipView, MemberChange } from "./gossip.ts";
 import type { RolloutReport, RolloutStatus } from "./rollout-status.ts";
+import type { ServerList } from "./server-list.ts";
 import type { UpgradeOrder, UpgradeReply } from "./upgrades.ts";
 
 export const SERVER_PORT = 15010;
@@ -235,6 +236,7 @@ export type ServerMessage =
       readonly challenges: readonly GivenChallenge[];
       readonly isLast: boolean;
     }
+  | ServerList
   /** To agents that speak it; see upgrades.ts. */
   | { readonly type: "upgrade"; readonly turn: number; readonly order: UpgradeOrder }
   /** Why was that refused? To agents that speak it. */
@@ -309,7 +311,7 @@ export interface ApiError {
 
 /** What `meshctl token create` prints: `im1.` + base64url JSON of this. The secret is stored only as SHA-256. */
 export interface JoinToken {
-  /** https URL of the config server; several may follow later. */
+  /** https URLs of the config servers that ran when the token was made. */
   readonly servers: readonly string[];
   /** SHA-256, hex, of the root certificate's DER. */
   readonly caSha256: string;

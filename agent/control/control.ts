@@ -17,6 +17,7 @@ import { GivenCredentials } from "./given-credentials.ts";
 import {
   type HostState,
   noteExpulsion,
+  openServerChoice,
   openTrust,
   readHostState,
   writeTrust,
@@ -26,7 +27,7 @@ import { DiskIdentityFiles } from "./identity-files.ts";
 import { OwnAddresses } from "./own-addresses.ts";
 import type { PoolList } from "./pool-list.ts";
 import { RolloutReporter } from "./rollout-reporter.ts";
-import { HttpsServerClient, type ServerClient } from "./server-client.ts";
+import { type ClientConfig, HttpsServerClient, type ServerClient } from "./server-client.ts";
 import { ServerSession, type SessionDeps } from "./server-session.ts";
 import { type ServerTlsOptions, serverTls } from "./server-tls.ts";
 import { DiskSnapshotStore } from "./snapshot-store.ts";
@@ -91,7 +92,8 @@ export interface Control {
 export async function startControl(config: ControlConfig, deps: ControlDeps): Promise<Control> {
   const host = await openHost(config.stateDir);
   const trust = await openTrust(config.stateDir);
-  const identities: IdentityKeeper = makeIdentities(config, deps, host, trust);
+  const choice = await openServerChoice(config.stateDir, host, deps);
+  const identities: IdentityKeeper = makeIdentities(config, { ...deps, choice }, host, trust);
   let followed: ThreadKeys | undefined;
   const tls = (): ServerTlsOptions => serverTls(trust, followed?.identities[0] ?? identities.own);
   const onSnapshot: ControlDeps["onSnapshot"] = (snapshot) => {
@@ -103,7 +105,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
     return deps.onSnapshot(snapshot);
   };
   let isStopped = false;
-  const client = new HttpsServerClient({ servers: host.servers }, { tls });
+  const client = new HttpsServerClient(choice, { tls });
   const steps = new StepsWhenSent({
     ...{ ...deps, host: host.host, stateDir: config.stateDir, trust, client },
     identities: () => identities.identities,
@@ -128,6 +130,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
       transport: new WebSocketTransport({ ...deps, tls }),
       plane,
       credentials,
+      choice,
       onExpelled: () => void noteExpulsion(config.stateDir, host, deps.log),
       verify: async (signed) => {
         const { verifyManifest } = await import("./manifest.ts"); // ASN.1: not at the start
@@ -140,7 +143,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
   const addresses = new OwnAddresses({
     ...deps,
     clientFrom: (localAddress) =>
-      new HttpsServerClient({ servers: host.servers, localAddress }, { tls }),
+      new HttpsServerClient({ servers: choice.servers, localAddress }, { tls }),
   });
   const reporter = new EdgeReporter({ ...deps, report: (report) => session.report(report) });
   const rollouts = new RolloutReporter({
@@ -202,7 +205,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
 
 function makeIdentities(
   { stateDir }: ControlConfig,
-  deps: ControlDeps,
+  deps: ControlDeps & { readonly choice: ClientConfig },
   host: HostState,
   trust: TrustBundle,
 ): IdentityKeeper {
@@ -214,7 +217,7 @@ function makeIdentities(
     {
       ...deps,
       files: new DiskIdentityFiles({ stateDir }, deps),
-      client: new HttpsServerClient({ servers: host.servers }, { tls }),
+      client: new HttpsServerClient(deps.choice, { tls }),
       maker: new PkiCertificateMaker({ trustDomain: host.trustDomain }, deps.clock),
       trust,
       onIdentities: tellKeys,

@@ -1,10 +1,12 @@
 // What a host knows of itself once it joined: `host.json` (who, where the servers are) and `trust.json` (whom it believes), in
 // the agent's state directory. Keys lie beside them, in identities/; see identity-files.ts.
 import { join } from "node:path";
+import { isUrlList } from "../api/server-list.ts";
 import { EXPELLED_FILE } from "../api/session.ts";
 import type { Log } from "../base/log.ts";
 import { TrustBundle, type TrustRoots } from "../pki/trust-bundle.ts";
 import { readIfThere, writeDurably } from "./durable-file.ts";
+import { type ChoiceDeps, LEARNED_MAX, ServerChoice } from "./server-choice.ts";
 
 export interface HostState {
   readonly host: string;
@@ -22,6 +24,25 @@ export async function readHostState(stateDir: string): Promise<HostState | undef
 }
 export async function writeHostState(stateDir: string, state: HostState): Promise<void> {
   await writeDurably(join(stateDir, "host.json"), `${JSON.stringify(state, undefined, 2)}\n`);
+}
+
+/** The token's servers, and those in `servers.json`. That file is ignored if it is damaged or of an earlier membership. */
+export async function openServerChoice(
+  stateDir: string,
+  { host, servers, joinedAtMs }: HostState,
+  { random, log }: Pick<ChoiceDeps, "random"> & { readonly log: Log },
+): Promise<ServerChoice> {
+  const path = join(stateDir, "servers.json");
+  const stored = ((await readJson(path).catch(() => undefined)) ?? {}) as Partial<HostState>;
+  const isOurs = stored.joinedAtMs === joinedAtMs && isUrlList(stored.servers, LEARNED_MAX);
+  let writing = Promise.resolve();
+  const onLearned = (urls: readonly string[]): void => {
+    writing = writing
+      .then(() => writeDurably(path, `${JSON.stringify({ joinedAtMs, servers: urls })}\n`))
+      .catch((cause) => log.warn("cannot store the list of servers", { cause: String(cause) }));
+  };
+  const learned = (isOurs && stored.servers) || servers;
+  return new ServerChoice({ host, servers, learned }, { random, onLearned });
 }
 
 /** See EXPELLED_FILE. Never rejects. */

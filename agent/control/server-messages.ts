@@ -1,4 +1,5 @@
 // What the server says over the session, read at the door: bounded, of a known form, every unit's body matching its hash.
+import { parseServerList } from "../api/server-list.ts";
 import {
   MESSAGE_BYTES_MAX,
   type ServerMessage,
@@ -55,6 +56,8 @@ export function parseServerMessage(text: string): Result<ServerMessage, string> 
         return err("an upgrade order is malformed");
       return ok({ type: "upgrade", turn, order });
     }
+    case "servers":
+      return parseServerList(message);
     case "credentials":
       return parseCredentials(message);
     default:

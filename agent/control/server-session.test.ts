@@ -14,14 +14,9 @@ import { err, ok } from "../base/result.ts";
 import { compile } from "../policy/compile/compile.ts";
 import { ConfigPlane } from "./config-plane.ts";
 import { parseManifest } from "./manifest.ts";
+import { CONNECT_TIMEOUT_MS, RECONNECT_BASE_MS, RECONNECT_MAX_MS } from "./server-choice.ts";
 import { parseServerMessage } from "./server-messages.ts";
-import {
-  CONNECT_TIMEOUT_MS,
-  type ConnectionEvents,
-  RECONNECT_BASE_MS,
-  RECONNECT_MAX_MS,
-  ServerSession,
-} from "./server-session.ts";
+import { type ConnectionEvents, ServerSession } from "./server-session.ts";
 
 const settled = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
 const unitOf = (body: unknown) => {

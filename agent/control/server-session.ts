@@ -12,6 +12,7 @@ import type { DeltaMessage } from "../api/deltas.ts";
 import type { EdgeReport } from "../api/edges.ts";
 import { type MemberChange, SPEAKS_GOSSIP, speaksMembers } from "../api/gossip.ts";
 import type { RolloutReport } from "../api/rollout-status.ts";
+import { SPEAKS_SERVERS } from "../api/server-list.ts";
 import {
   type AgentMessage,
   COPY_CLOSE_CODE,
@@ -23,7 +24,6 @@ import {
   type Unit,
 } from "../api/session.ts";
 import { SPEAKS_UPGRADES, type UpgradeOrder, type UpgradeReport } from "../api/upgrades.ts";
-import { Backoff } from "../base/backoff.ts";
 import { type Clock, type Random, SLACK_MS, type Timer, type Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import { ok, type Result } from "../base/result.ts";
@@ -36,6 +36,7 @@ import {
 } from "./delta-reader.ts";
 import type { GivenCredentials } from "./given-credentials.ts";
 import type { PoolList } from "./pool-list.ts";
+import { RECONNECT_MAX_MS, ServerChoice } from "./server-choice.ts";
 import { parseServerMessage } from "./server-messages.ts";
 
 export interface Connection {
@@ -80,6 +81,8 @@ export interface SessionDeps {
   upgrade?: ((order: UpgradeOrder) => Result<UpgradeReport, string>) | undefined;
   /** Undefined: this host keeps none, and says so. */
   readonly credentials?: Pick<GivenCredentials, "hear" | "forgetParts"> | undefined;
+  /** Undefined: this agent learns of no servers beyond those of its config. */
+  readonly choice?: ServerChoice | undefined;
   /** The server ended this host's membership during a session. */
   onExpelled?: (() => void) | undefined;
   readonly clock: Clock;
@@ -88,9 +91,6 @@ export interface SessionDeps {
   readonly log: Log;
 }
 
-export const RECONNECT_BASE_MS = 100;
-export const RECONNECT_MAX_MS = 10_000;
-export const CONNECT_TIMEOUT_MS = 5_000;
 export const PING_INTERVAL_MS = 1_000;
 /** Silence, pongs included, after which the server is taken for dead: noticed within 3 s, the interval included. */
 export const SILENCE_MAX_MS = 2_000;
@@ -121,11 +121,10 @@ interface Attempt {
 export class ServerSession {
   readonly #config: SessionConfig;
   readonly #deps: SessionDeps;
-  readonly #backoff: Backoff;
+  readonly #choice: ServerChoice;
   readonly #deltas: DeltaReader | undefined;
   #attempt: Attempt | undefined;
   #timer: Timer | undefined;
-  #serverAt = 0;
   #status: SessionStatus = {
     state: "stopped",
     server: undefined,
@@ -139,10 +138,7 @@ export class ServerSession {
     this.#config = config;
     this.#deps = deps;
     this.#deltas = deps.verifySigned && new DeltaReader(config.host, deps.verifySigned);
-    this.#backoff = new Backoff(
-      { baseMs: RECONNECT_BASE_MS, maxMs: RECONNECT_MAX_MS },
-      deps.random,
-    );
+    this.#choice = deps.choice ?? new ServerChoice(config, deps);
   }
 
   get status(): SessionStatus {
@@ -178,8 +174,8 @@ export class ServerSession {
   }
 
   #connect(): void {
-    const { servers } = this.#config;
-    const server = servers[this.#serverAt % servers.length];
+    const { servers, connectTimeoutMs } = this.#choice;
+    const [server] = servers;
     if (server === undefined) return; // A token without servers is refused when it is read.
     const nowMs = this.#deps.clock.nowMs();
     const attempt: Attempt = {
@@ -191,8 +187,8 @@ export class ServerSession {
     };
     this.#attempt = attempt;
     this.#become({ state: "connecting", server });
-    this.#timer = this.#deps.timers.after(CONNECT_TIMEOUT_MS, () =>
-      this.#fail(attempt, `no answer within ${CONNECT_TIMEOUT_MS} ms`),
+    this.#timer = this.#deps.timers.after(connectTimeoutMs, () =>
+      this.#fail(attempt, `no answer within ${connectTimeoutMs} ms`),
     );
     attempt.connection = this.#deps.transport.connect(server, {
       onOpen: () => this.#greet(attempt),
@@ -225,6 +221,7 @@ export class ServerSession {
       ...(explain === undefined ? [] : [SPEAKS_DECISIONS]),
       ...(credentials === undefined ? [] : [SPEAKS_CREDENTIALS]),
       ...(this.#deps.upgrade === undefined ? [] : [SPEAKS_UPGRADES]),
+      ...(this.#deps.choice === undefined ? [] : [SPEAKS_SERVERS]),
     ];
     const hello = { type: "hello", agentVersion, host, runs, ...plane.position, units } as const;
     this.#say(attempt, speaks.length === 0 ? hello : { ...hello, speaks });
@@ -244,7 +241,8 @@ export class ServerSession {
         return;
       }
       // A connection that lasted is worth a fresh back-off, even if nothing changed meanwhile.
-      if (this.#deps.clock.nowMs() - this.#status.sinceMs > RECONNECT_MAX_MS) this.#backoff.reset();
+      if (this.#deps.clock.nowMs() - this.#status.sinceMs > RECONNECT_MAX_MS)
+        this.#choice.succeeded();
       attempt.connection?.ping();
       this.#keepAlive(attempt);
     };
@@ -281,6 +279,7 @@ export class ServerSession {
     else if (message.type === "delta") await this.#readDelta(attempt, message);
     else if (message.type === "gossip") this.#deps.pool?.replace(message.gossip);
     else if (message.type === "members") this.#changeMembers(attempt, message);
+    else if (message.type === "servers") this.#choice.hear(message);
     else if (message.type === "credentials") await this.#deps.credentials?.hear(message);
     else if (message.type === "upgrade") this.#upgrade(attempt, message.turn, message.order);
     else void this.#explain(attempt, message.turn, message.id); // versions do not wait for it
@@ -359,7 +358,7 @@ export class ServerSession {
     attempt.arrived.clear();
     attempt.arrivedBytes = 0;
     if (accepted.ok) {
-      this.#backoff.reset();
+      this.#choice.succeeded();
       this.#status = { ...this.#status, lastNack: undefined };
       this.#say(attempt, { type: "ack", epoch, version });
       return;
@@ -394,14 +393,13 @@ export class ServerSession {
     this.#attempt = undefined;
     attempt.connection?.close();
     this.#timer?.cancel();
-    const { server } = this.#status;
-    const isCopy = this.#status.copyOf !== undefined;
-    const afterMs = isCopy ? RECONNECT_MAX_MS : Math.round(this.#backoff.nextMs());
+    const { server, state, copyOf } = this.#status;
+    const waitMs = this.#choice.failed(state === "open");
+    const afterMs = copyOf === undefined ? waitMs : RECONNECT_MAX_MS;
     // Told once; that it is still so is no news.
     const level = this.#status.lastError === undefined ? "warn" : "debug";
     const message = "no config server; the last good version goes on";
     this.#deps.log[level](message, { server, reason, afterMs });
-    this.#serverAt = (this.#serverAt + 1) % this.#config.servers.length;
     this.#become({ state: "waiting", server: undefined, lastError: reason });
     this.#timer = this.#deps.timers.after(afterMs, () => this.#connect());
   }

@@ -88,7 +88,8 @@ class Discovery {
     const { api, clock, log } = this.#deps;
     const names = (await api.services()).value;
     if (!names.includes(CANARY)) throw new Blind();
-    const wanted = names.filter((name) => !NEVER_TAKEN.includes(name) && NAME.test(name)).sort();
+    const valid = names.filter((name) => !NEVER_TAKEN.includes(name) && NAME.test(name));
+    const wanted = (await ofOthers(api, valid)).sort();
     if (wanted.length > DISCOVERED_SERVICES_MAX)
       log.warn("Consul has more services than the mesh takes from it", {
         services: wanted.length,
@@ -105,6 +106,22 @@ class Discovery {
     if (this.#trouble !== undefined) log.info("services in Consul are to be had again");
     this.#trouble = undefined;
   }
+}
+
+/** Leaves out the services that only the mesh has published, if that takes fewer requests than reading them all.
+ *  Each change in the catalog causes a refresh, so thousands of the mesh's own services would be read again and again. */
+async function ofOthers(api: ConsulCatalogApi, names: string[]): Promise<string[]> {
+  if (names.length <= AT_ONCE) return names;
+  const nodes = await api.nodes(`${OURS} not in Meta`);
+  if (nodes.length >= names.length) return names;
+  const found = new Set<string>();
+  await atOnce(
+    nodes.map(({ node }) => node),
+    async (node) => {
+      for (const { service } of await api.servicesOn(node)) found.add(service);
+    },
+  );
+  return names.filter((name) => found.has(name));
 }
 
 /** What the mesh is to believe. `missingSinceMs` remembers from one call to the next since when Consul has not listed what. */

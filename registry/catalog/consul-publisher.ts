@@ -7,15 +7,11 @@ import type { DiscoveredService } from "../../agent/api/discovered.ts";
 import type { CatalogEndpoint, CatalogService } from "../../agent/api/session.ts";
 import type { Timer } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
-import type {
-  CheckRegistration,
-  ConsulCatalogApi,
-  NodeRegistration,
-  ServiceRegistration,
-} from "../consul/catalog-api.ts";
+import type { ConsulCatalogApi, ServiceRegistration } from "../consul/catalog-api.ts";
 import type { ConsulClient } from "../consul/client.ts";
 import type { WatchDeps } from "../consul/watch.ts";
 import { OURS } from "./consul-discovery.ts";
+import { CHECK_ID, ConsulNodes, type Wanted } from "./consul-nodes.ts";
 
 /** How late Consul may learn of a change. */
 export const PUBLISH_INTERVAL_MS = 1_000;
@@ -24,6 +20,10 @@ const SESSION_TTL_MS = 10_000;
 const RENEW_EVERY_MS = 4_000;
 /** What Consul holds is compared anew this often: somebody may have removed it. */
 const COMPARE_EVERY_MS = 60_000;
+/** One turn writes for this long at most, so that the session is renewed in time. The next turn goes on. */
+const WRITE_TURN_MS = 2_000;
+/** After a server is lost, its hosts have this long to reach another before their check fails. */
+const FAILOVER_GRACE_MS = 15_000;
 /** Consul's own limits for meta. */
 const META_VALUE_CHARS_MAX = 512;
 const META_LABELS_MAX = 32;
@@ -45,8 +45,10 @@ export interface PublisherDeps extends WatchDeps {
 export class ConsulPublisher {
   readonly #prefix: string;
   readonly #deps: PublisherDeps;
-  /** What we wrote as the one that writes: NODE, or NODE and a service's id, -> its text. */
-  #written = new Map<string, string>();
+  readonly #nodes: ConsulNodes;
+  /** The keys of the other servers at the last turn. */
+  #others: readonly string[] = [];
+  #graceUntilMs = Number.NEGATIVE_INFINITY;
   #session: string | undefined;
   #renewedAtMs = Number.NEGATIVE_INFINITY;
   #comparedAtMs = Number.NEGATIVE_INFINITY;
@@ -63,6 +65,7 @@ export class ConsulPublisher {
   constructor(prefix: string, deps: PublisherDeps) {
     this.#prefix = prefix;
     this.#deps = deps;
+    this.#nodes = new ConsulNodes(deps.api);
   }
 
   start(): void {
@@ -101,34 +104,43 @@ export class ConsulPublisher {
   }
 
   async #tick(): Promise<void> {
-    const { consul, clock } = this.#deps;
+    const { consul } = this.#deps;
     const session = await this.#liveSession();
     const told = JSON.stringify([...this.#deps.connectedHosts()].sort());
     if (told !== this.#told) {
       await consul.acquire(`${this.#prefix}/server/${session}`, told, session);
       this.#told = told;
     }
-    if (!this.#isWriter) {
-      this.#forget();
-      return;
-    }
+    if (this.#isWriter) await this.#publish();
+    else this.#forget();
+  }
+
+  async #publish(): Promise<void> {
+    const { clock, version, known } = this.#deps;
     const seen = await this.#seenHosts();
-    const isDue = clock.nowMs() - this.#comparedAtMs >= COMPARE_EVERY_MS;
-    const wantedFor = `${this.#deps.version()} ${[...seen].sort().join()}`;
-    if (!isDue && wantedFor === this.#writtenFor) return;
-    const wanted = wantedOf(this.#deps, seen, await this.#deps.known());
-    if (isDue) {
-      await this.#removeStrays(wanted);
-      this.#written.clear();
+    if (this.#nodes.isCompared && clock.nowMs() - this.#comparedAtMs >= COMPARE_EVERY_MS) {
+      const count = await this.#nodes.startComparison();
+      // The previous writer was lost, or Consul was: hosts may be on their way to another server.
+      if (count > 0 && this.#comparedAtMs === Number.NEGATIVE_INFINITY) this.#startGrace();
       this.#comparedAtMs = clock.nowMs();
+      this.#writtenFor = "";
     }
-    await this.#write(wanted);
-    this.#writtenFor = wantedFor;
+    const keepsPassing = clock.nowMs() < this.#graceUntilMs;
+    const wantedFor = `${version()} ${keepsPassing} ${[...seen].sort().join()}`;
+    if (wantedFor === this.#writtenFor) return;
+    const wanted = wantedOf(this.#deps, seen, await known());
+    const untilMs = clock.nowMs() + WRITE_TURN_MS;
+    const isDone = await this.#nodes.write(wanted, keepsPassing, () => clock.nowMs() < untilMs);
+    this.#writtenFor = isDone ? wantedFor : "";
+  }
+
+  #startGrace(): void {
+    this.#graceUntilMs = this.#deps.clock.nowMs() + FAILOVER_GRACE_MS;
   }
 
   /** Whatever we knew of Consul may not be so any more. */
   #forget(): void {
-    this.#written.clear();
+    this.#nodes.forget();
     this.#writtenFor = "";
     this.#comparedAtMs = Number.NEGATIVE_INFINITY;
   }
@@ -162,65 +174,25 @@ export class ConsulPublisher {
 
   /** Hosts that any living server sees. */
   async #seenHosts(): Promise<ReadonlySet<string>> {
-    return new Set([...this.#deps.connectedHosts(), ...(await this.seenByOthers())]);
+    const others = await this.#readOthers();
+    if (this.#others.some((key) => !others.has(key))) this.#startGrace();
+    this.#others = [...others.keys()];
+    return new Set([...this.#deps.connectedHosts(), ...[...others.values()].flat()]);
   }
 
-  /** Hosts that other servers have a session with, at most PUBLISH_INTERVAL_MS late. Not sealed: good for a question, never for a
+  /** Hosts that other servers have a session with, a few seconds late at most. Not sealed: good for a question, never for a
    *  right. Rejects with ConsulFailure. */
   async seenByOthers(): Promise<ReadonlySet<string>> {
+    return new Set([...(await this.#readOthers()).values()].flat());
+  }
+
+  /** The hosts of each other server, by its key. */
+  async #readOthers(): Promise<ReadonlyMap<string, readonly string[]>> {
     const below = `${this.#prefix}/server/`;
     const { value } = await this.#deps.consul.getBelow(below);
     const others = value.filter(({ key }) => key !== below + this.#session);
-    return new Set(others.flatMap(({ value: text }) => namesOf(text)));
+    return new Map(others.map(({ key, value: text }) => [key, namesOf(text)]));
   }
-
-  /** What is ours in Consul and not wanted any more. */
-  async #removeStrays(wanted: ReadonlyMap<string, Wanted>): Promise<void> {
-    const { api } = this.#deps;
-    for (const node of await api.nodesWith(OURS, "1")) {
-      const want = wanted.get(node);
-      if (want === undefined) await api.deregister(node);
-      else
-        for (const id of await api.servicesOn(node))
-          if (!want.services.has(id)) await api.deregister(node, id);
-    }
-  }
-
-  async #write(wanted: ReadonlyMap<string, Wanted>): Promise<void> {
-    await this.#remove(wanted);
-    const { api } = this.#deps;
-    for (const [name, { node, check, services }] of wanted) {
-      const text = JSON.stringify([node, check]);
-      if (this.#written.get(name) !== text) await api.register(node, { check });
-      this.#written.set(name, text);
-      for (const [id, service] of services) {
-        const key = `${name}\n${id}`;
-        const described = JSON.stringify(service);
-        if (this.#written.get(key) !== described) await api.register(node, { service });
-        this.#written.set(key, described);
-      }
-    }
-  }
-
-  /** What we wrote and is not wanted any more. */
-  async #remove(wanted: ReadonlyMap<string, Wanted>): Promise<void> {
-    const { api } = this.#deps;
-    for (const [key] of this.#written) {
-      const [node = "", id] = key.split("\n");
-      const want = wanted.get(node);
-      if (want === undefined && id === undefined) await api.deregister(node);
-      else if (want !== undefined && id !== undefined && !want.services.has(id))
-        await api.deregister(node, id);
-      else if (want !== undefined) continue;
-      this.#written.delete(key);
-    }
-  }
-}
-
-interface Wanted {
-  readonly node: NodeRegistration;
-  readonly check: CheckRegistration;
-  readonly services: Map<string, ServiceRegistration>;
 }
 
 /** By node. */
@@ -271,7 +243,7 @@ function nodeOf(
   const made: Wanted = {
     node: { node: name, address, nodeMeta: { [OURS]: "1", "external-node": "true" } },
     check: {
-      checkId: "ironmesh-agent",
+      checkId: CHECK_ID,
       name: "ironmesh agent",
       status: isSeen ? "passing" : "critical",
       output: isSeen ? "connected to a config server" : "connected to no config server",

@@ -46,28 +46,26 @@ export interface CheckRegistration {
 }
 
 const words = z.record(z.string(), z.string()).nullish();
+const serviceShape = z.object({
+  ID: z.string(),
+  Address: z.string(),
+  Port: z.number(),
+  Tags: z.array(z.string()).nullish(),
+  Meta: words,
+  Weights: z.object({ Passing: z.number(), Warning: z.number() }).nullish(),
+});
 const instanceShape = z.object({
   Node: z.object({ Node: z.string(), Address: z.string() }),
-  Service: z.object({
-    ID: z.string(),
-    Address: z.string(),
-    Port: z.number(),
-    Tags: z.array(z.string()).nullish(),
-    Meta: words,
-    Weights: z.object({ Passing: z.number(), Warning: z.number() }).nullish(),
-  }),
+  Service: serviceShape,
   Checks: z.array(z.object({ Status: z.string() })),
 });
-const nodeShape = z.array(z.object({ Node: z.string(), Meta: words }));
+const nodeShape = z.array(z.object({ Node: z.string(), Address: z.string(), Meta: words }));
 const nodeServicesShape = z
   .object({
-    Node: z.object({ Node: z.string(), Address: z.string() }),
-    Services: z.record(
-      z.string(),
-      z.object({ ID: z.string(), Service: z.string(), Port: z.number(), Address: z.string() }),
-    ),
+    Services: z.record(z.string(), serviceShape.extend({ Service: z.string() })),
   })
   .nullish();
+const checksShape = z.array(z.object({ Node: z.string(), Status: z.string() }));
 
 export class ConsulCatalogApi {
   readonly #client: ConsulClient;
@@ -120,26 +118,43 @@ export class ConsulCatalogApi {
     );
   }
 
-  /** Nodes whose meta has this. */
-  async nodesWith(name: string, value: string): Promise<readonly string[]> {
+  /** `filter`: an expression of https://developer.hashicorp.com/consul/api-docs/features/filtering. */
+  async nodes(filter?: string): Promise<readonly NodeRegistration[]> {
     const answer = await this.#query(
       "list nodes",
       (consul) => consul.catalog.node.list.bind(consul.catalog.node) as unknown as Call,
-      {},
+      filter === undefined ? {} : { filter },
       (body) => this.#parse(nodeShape, body),
     );
-    return answer.value.filter(({ Meta }) => Meta?.[name] === value).map(({ Node }) => Node);
+    return answer.value.map(({ Node, Address, Meta }) => ({
+      node: Node,
+      address: Address,
+      nodeMeta: Meta ?? {},
+    }));
   }
 
-  /** Ids of a node's services. */
-  async servicesOn(node: string): Promise<readonly string[]> {
+  /** The status of this check, by node. */
+  async statusesOf(checkId: string): Promise<ReadonlyMap<string, string>> {
+    const answer = await this.#query(
+      "read checks",
+      (consul) => consul.health.state.bind(consul.health) as unknown as Call,
+      { state: "any", filter: `CheckID == ${JSON.stringify(checkId)}` },
+      (body) => this.#parse(checksShape, body),
+    );
+    return new Map(answer.value.map(({ Node, Status }) => [Node, Status]));
+  }
+
+  async servicesOn(node: string): Promise<readonly ServiceRegistration[]> {
     const answer = await this.#query(
       `read node ${node}`,
       (consul) => consul.catalog.node.services.bind(consul.catalog.node) as unknown as Call,
       { node },
-      (body) => Object.keys(this.#parse(nodeServicesShape, body ?? undefined)?.Services ?? {}),
+      (body) => Object.values(this.#parse(nodeServicesShape, body ?? undefined)?.Services ?? {}),
     );
-    return answer.value;
+    return answer.value.map(({ ID, Service, Address, Port, Tags, Meta }) => ({
+      ...{ id: ID, service: Service, address: Address, port: Port },
+      ...{ tags: Tags ?? [], meta: Meta ?? {} },
+    }));
   }
 
   /** Node, and on it a service or a check of the node; each replaces what had its name. */

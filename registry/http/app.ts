@@ -10,7 +10,15 @@ import { loginRoutes } from "./login-routes.ts";
 import { type OperatorRoutesDeps, operatorRoutes } from "./operators.ts";
 import type { Bindings } from "./peer.ts";
 
-export type AppDeps = AgentRoutesDeps & OperatorRoutesDeps & { readonly log: Log };
+export type AppDeps = AgentRoutesDeps &
+  OperatorRoutesDeps & {
+    readonly log: Log;
+    /** This server reaches its store. */
+    isReady(): boolean;
+  };
+
+/** For load balancers, by GET, and for the other servers, by POST. */
+export const READY_PATH = "/healthz/ready";
 
 /** Agents' routes come first: they are let in by certificate or join token, all others by an operator's token. */
 export function createApp(deps: AppDeps) {
@@ -35,6 +43,11 @@ export function createApp(deps: AppDeps) {
   app.notFound((c) => refuse(c, 404, "no_such_route", `there is no ${c.req.method} ${c.req.path}`));
   return app
     .get("/healthz", (c) => c.text("ok\n"))
+    .on(["GET", "POST"], READY_PATH, (c) =>
+      deps.isReady()
+        ? c.json({ isReady: true })
+        : refuse(c, 503, "store_unavailable", "this server cannot reach Consul"),
+    )
     .route("/", agentRoutes(deps))
     .route("/", hostAdoptionRoutes(deps))
     .route("/", issuerKeyRoutes(deps))

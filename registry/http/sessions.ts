@@ -10,6 +10,7 @@ import { AGENT_MESSAGE_BYTES_MAX } from "../push/agent-messages.ts";
 import type { AgentPeer, AgentSession, SessionSocket } from "../push/agent-session.ts";
 import type { Hub } from "../push/hub.ts";
 import { type Store, StoreUnavailable } from "../store/store.ts";
+import { Admission } from "./admission.ts";
 import { hostOf } from "./host-of.ts";
 import type { Limits } from "./limits.ts";
 import { bindingsOf } from "./listener.ts";
@@ -30,14 +31,23 @@ export interface SessionsDeps {
 export class Sessions {
   readonly #trustDomain: string;
   readonly #deps: SessionsDeps;
+  readonly #admission: Admission;
   readonly #server = new WebSocketServer({ noServer: true, maxPayload: AGENT_MESSAGE_BYTES_MAX });
 
   constructor(config: { readonly trustDomain: string }, deps: SessionsDeps) {
     this.#trustDomain = config.trustDomain;
     this.#deps = deps;
+    this.#admission = new Admission(deps.timers);
   }
 
   upgrade(request: IncomingMessage, socket: TLSSocket, head: Buffer): void {
+    const admit = (): void => this.#open(request, socket, head);
+    // A client without a certificate of the mesh is refused at once, so it takes no place in the queue.
+    if (!socket.authorized) admit();
+    else this.#admission.add({ admit, isGone: () => socket.destroyed });
+  }
+
+  #open(request: IncomingMessage, socket: TLSSocket, head: Buffer): void {
     this.#admit(request, socket, head).catch((cause: unknown) => {
       if (cause instanceof StoreUnavailable) {
         this.#deps.log.warn("a session waits for the store", { cause: cause.message });

@@ -13,6 +13,7 @@ import { SPEAKS_CREDENTIALS } from "../../agent/api/credentials.ts";
 import { type DecisionAnswer, SPEAKS_DECISIONS } from "../../agent/api/decisions.ts";
 import type { EdgeReport } from "../../agent/api/edges.ts";
 import type { RolloutReport } from "../../agent/api/rollout-status.ts";
+import { type ServerList, SPEAKS_SERVERS } from "../../agent/api/server-list.ts";
 import type { AgentMessage, ServerMessage } from "../../agent/api/session.ts";
 import { COPY_CLOSE_CODE, NOT_ENTITLED_CLOSE_CODE } from "../../agent/api/session.ts";
 import {
@@ -126,6 +127,7 @@ export class AgentSession {
   readonly #credentials = new CredentialOffer();
   readonly #questions: AgentQuestions<DecisionAnswer>;
   #speaksUpgrades = false;
+  #speaksServers = false;
   readonly #upgrades: AgentQuestions<UpgradeReport>;
 
   constructor(who: AgentPeer, deps: SessionDeps) {
@@ -235,6 +237,15 @@ export class AgentSession {
     }
   }
 
+  /** Its agent learns of other servers, so it can move to one. */
+  get canMove(): boolean {
+    return this.#speaksServers;
+  }
+
+  offerServers(list: ServerList | undefined): void {
+    if (this.#isAdmitted && this.#speaksServers && list !== undefined) this.#tellSoon(list);
+  }
+
   get #isAdmitted(): boolean {
     return !["greeting", "claiming", "closed"].includes(this.#state);
   }
@@ -296,6 +307,7 @@ export class AgentSession {
     this.#members = this.#deps.gossip.feedFor(this.host, this.#localAddress, hello.speaks ?? []);
     this.#speaksDecisions = hello.speaks?.includes(SPEAKS_DECISIONS) ?? false;
     this.#speaksCredentials = hello.speaks?.includes(SPEAKS_CREDENTIALS) ?? false;
+    this.#speaksServers = hello.speaks?.includes(SPEAKS_SERVERS) ?? false;
     this.#speaksUpgrades = hello.speaks?.includes(SPEAKS_UPGRADES) ?? false;
     this.#feed = new VersionFeed(hello, this.#deps);
     this.#ran = { epoch: hello.epoch, version: hello.version };

@@ -323,8 +323,8 @@ describe("bounds", () => {
       labels: {},
     }),
   });
-  const flood = (host: string, edges: readonly EdgeSample[]): void => {
-    clock.pass(5_000);
+  const flood = (host: string, edges: readonly EdgeSample[], afterMs = 5_000): void => {
+    clock.pass(afterMs);
     const own = edges.map((edge) => ({
       ...edge,
       source: { ...edge.source, identity: shopV2.identity },
@@ -354,6 +354,13 @@ describe("bounds", () => {
       EDGES_PER_HOST_MAX - 1,
     );
     expect(graph().notes).toMatchObject({ evicted: 1 });
+  });
+
+  test("a history that is full of live edges keeps them, and counts the rest as omitted", () => {
+    const edges = many(EDGES_PER_HOST_MAX);
+    for (let i = 0; i <= EDGES_MAX / EDGES_PER_HOST_MAX; i++) flood(`h${i}`, edges, 1);
+    expect([history.evicted, [...history.records].length]).toEqual([0, EDGES_MAX]);
+    expect(history.omitted).toBe(edges.reduce((sum, one) => sum + one.requests + one.opened, 0));
   });
 
   test("what agents could not itemise is added up", () => {

@@ -13,6 +13,8 @@ import type { MeshFacts } from "./mesh-facts.ts";
 
 /** Edges of the whole mesh, each 14 KB: 70 MB at the most. The one that was silent for longest goes first. */
 export const EDGES_MAX = 5_000;
+/** A full history keeps an edge that was reported this recently. Otherwise a large mesh would replace every edge at every report. */
+const LIVE_MS = 3 * EDGE_REPORT_INTERVAL_MS;
 /** One host cannot crowd out the others. */
 export const EDGES_PER_HOST_MAX = 1_000;
 /** Reports that come faster are left out and counted; agents tell every EDGE_REPORT_INTERVAL_MS. */
@@ -84,7 +86,10 @@ export class EdgeHistory {
     let record = this.#records.get(key);
     if (record === undefined) {
       if (teller.edges >= EDGES_PER_HOST_MAX) return "too_many_edges";
-      if (this.#records.size >= EDGES_MAX) this.#evictFirst();
+      if (this.#records.size >= EDGES_MAX && !this.#evictFirst(nowMs)) {
+        this.#omitted += sample.requests + sample.opened;
+        return undefined;
+      }
       record = new EdgeRecord(host, sample);
       teller.edges++;
     } else this.#records.delete(key); // to come back as the last
@@ -101,12 +106,13 @@ export class EdgeHistory {
     }
   }
 
-  #evictFirst(): void {
-    for (const [key, record] of this.#records) {
-      this.#forget(key, record);
-      this.#evicted++;
-      return;
-    }
+  /** False: all edges are live. */
+  #evictFirst(nowMs: number): boolean {
+    const [first] = this.#records;
+    if (first === undefined || nowMs - first[1].heardAtMs < LIVE_MS) return false;
+    this.#forget(...first);
+    this.#evicted++;
+    return true;
   }
 
   #forget(key: string, record: EdgeRecord): void {

@@ -2,6 +2,7 @@
 // and all changes within the pause share the next push. Agents that read no deltas are costly, so they have their own pace.
 import type { EdgeReport } from "../../agent/api/edges.ts";
 import type { RolloutReport } from "../../agent/api/rollout-status.ts";
+import type { ServerList } from "../../agent/api/server-list.ts";
 import { copyReason, type ResourceDocument } from "../../agent/api/session.ts";
 import { NOT_CONNECTED, type UpgradeOrder, type UpgradeReport } from "../../agent/api/upgrades.ts";
 import { type Budget, Budgets } from "../../agent/base/budgets.ts";
@@ -72,6 +73,7 @@ export class Hub {
   readonly #statuses = new Map<string, AgentStatus>();
   readonly #certificateExpiries = new Map<string, number>();
   #latest: Publication | undefined;
+  #servers: ServerList | undefined;
   readonly #batchSigner: BatchSigner;
   readonly #pushes: Pacer;
   readonly #flatPushes: Pacer;
@@ -123,6 +125,7 @@ export class Hub {
     this.#sessions.set(session.host, session);
     before?.close(CLOSE.replaced, "replaced by a newer session of this host");
     session.admit();
+    session.offerServers(this.#servers);
     this.onSeated?.(session);
   }
 
@@ -150,6 +153,18 @@ export class Hub {
       this.#forget(name, absent?.has(name) ? CLOSE.wasAbsent : CLOSE.notEntitled);
     this.gossip.setHosts(publication.hosts, publication.networks);
     this.#flushSoon();
+  }
+
+  /** Ends the sessions of agents that can move to another server, and returns their number. */
+  handOver(): number {
+    const moving = [...this.#sessions.values()].filter(({ canMove }) => canMove);
+    for (const session of moving) session.close(1013, "this server cannot reach Consul");
+    return moving.length;
+  }
+
+  publishServers(list: ServerList): void {
+    this.#servers = list;
+    for (const session of this.#sessions.values()) session.offerServers(list);
   }
 
   /** As of the newest version; undefined: no member. */

@@ -20,8 +20,8 @@ export class ConsulBoard {
   #renewedAtMs = 0;
   #told: string | undefined;
 
-  constructor(prefix: string, deps: ConsulBoardDeps) {
-    this.#place = `${prefix}/board/`;
+  constructor(prefix: string, topic: string, deps: ConsulBoardDeps) {
+    this.#place = `${prefix}/${topic}/`;
     this.#deps = deps;
   }
 

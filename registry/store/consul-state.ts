@@ -288,6 +288,8 @@ export class ConsulState {
     if (isBefore(found, head) || (found.epoch === head.epoch && found.sequence < head.sequence))
       throw this.#lost(`version ${found.version}`, head);
     this.#loaded = await this.#load(entry);
+    // Also after a write or a check of ours came upon it: the watch will find nothing new then.
+    for (const listener of this.#listeners) listener();
     return true;
   }
 
@@ -305,11 +307,10 @@ export class ConsulState {
 
   async #see(entry: Entry | undefined): Promise<void> {
     if (entry === undefined) throw this.#lost("no mesh", this.#loaded.head);
-    const isNewer = entry.modifyIndex > this.#loaded.modifyIndex && (await this.#adopt(entry));
+    if (entry.modifyIndex > this.#loaded.modifyIndex) await this.#adopt(entry);
     if (this.#trouble !== undefined)
       this.#deps.log.info("Consul answers again", { version: this.#loaded.head.version });
     this.#trouble = undefined;
-    if (isNewer) for (const listener of this.#listeners) listener();
   }
 
   #note(cause: Error): void {

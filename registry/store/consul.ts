@@ -13,6 +13,7 @@ import {
   type AccessChange,
   type AuditRecord,
   type AuditSpan,
+  type BoardTopic,
   type Commit,
   type HostRecord,
   hostOfUse,
@@ -29,18 +30,21 @@ import {
 
 export class ConsulStore implements Store {
   readonly #state: ConsulState;
-  readonly #board: ConsulBoard;
+  readonly #boards: Readonly<Record<BoardTopic, ConsulBoard>>;
 
-  private constructor(state: ConsulState, board: ConsulBoard) {
+  private constructor(state: ConsulState, boardOf: (topic: BoardTopic) => ConsulBoard) {
     this.#state = state;
-    this.#board = board;
+    this.#boards = { board: boardOf("board"), servers: boardOf("servers") };
   }
 
   /** Reads what Consul holds, or begins anew where it never held anything. Throws StoreUnavailable. */
   static async open(config: ConsulStoreConfig, deps: ConsulStoreDeps): Promise<ConsulStore> {
     const state = await ConsulState.open(config, deps);
     const sealer = new Sealer(config.sealKey);
-    return new ConsulStore(state, new ConsulBoard(config.prefix, { ...deps, sealer }));
+    return new ConsulStore(
+      state,
+      (topic) => new ConsulBoard(config.prefix, topic, { ...deps, sealer }),
+    );
   }
 
   position(): Promise<Position> {
@@ -158,12 +162,12 @@ export class ConsulStore implements Store {
     return this.#state.onForeignWrite(listener);
   }
 
-  exchange(text: string): Promise<readonly string[]> {
-    return this.#board.exchange(text);
+  exchange(text: string, topic: BoardTopic = "board"): Promise<readonly string[]> {
+    return this.#boards[topic].exchange(text);
   }
 
   async close(): Promise<void> {
-    await this.#board.end();
+    await Promise.all(Object.values(this.#boards).map((board) => board.end()));
     await this.#state.close();
   }
 }

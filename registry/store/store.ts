@@ -252,6 +252,9 @@ export class StoreUnavailable extends Error {
   }
 }
 
+/** `board`: counts of Rollouts. `servers`: the URLs of each server. */
+export type BoardTopic = "board" | "servers";
+
 /** Methods that write, and reads of what is not in memory, reject with StoreUnavailable. */
 export interface Store {
   position(): Promise<Position>;
@@ -285,8 +288,8 @@ export interface Store {
   /** Calls back after another server's write came, which state() then shows. Returns how to end it. */
   onForeignWrite(listener: () => void): () => void;
   /** Shows `text` to the other servers over this store, in place of the one before, and returns theirs. A text goes soon after its
-   *  server's end. */
-  exchange(text: string): Promise<readonly string[]>;
+   *  server's end. Each topic has texts of its own. */
+  exchange(text: string, topic?: BoardTopic): Promise<readonly string[]>;
   close(): Promise<void>;
 }
 

@@ -1,6 +1,13 @@
 // The measured mesh. Twenty teams have a namespace and a scaling group each. Every service runs on two hosts of its team, and each team's
 // `web` runs on all of them. One service in ten has a route and a destination rule, and one in four has a policy.
+import {
+  EDGE_REPORT_INTERVAL_MS,
+  EDGES_FORMAT,
+  type EdgeReport,
+  type EdgeSample,
+} from "../../../agent/api/edges.ts";
 import type { ResourceDocument } from "../../../agent/api/session.ts";
+import { TRUST_DOMAIN_DEFAULT } from "../../../registry/main.ts";
 
 export interface Sizes {
   readonly agents: number;
@@ -10,7 +17,7 @@ export interface Sizes {
 export const TEAMS = 20;
 export const hostName = (index: number): string => `host-${index}`;
 export const teamOf = (index: number): string => `team-${index % TEAMS}`;
-export const serviceName = (index: number): string => `service-${index}`;
+const serviceName = (index: number): string => `service-${index}`;
 /** The Workload with a probe on host 0, as a readiness report names it. */
 export const PROBED = `${teamOf(0)}/probed`;
 
@@ -32,7 +39,7 @@ export function meshDocuments(sizes: Sizes): ResourceDocument[] {
   ];
 }
 
-export function hostsOf(service: number, { agents }: Sizes): string[] {
+function hostsOf(service: number, { agents }: Sizes): string[] {
   const team = service % TEAMS;
   const size = Math.ceil((agents - team) / TEAMS);
   const first = Math.floor(service / TEAMS) * 2;
@@ -81,3 +88,27 @@ const document = (
   team: number,
   spec: object,
 ): ResourceDocument => ({ apiVersion, kind, metadata: { name, namespace: teamOf(team) }, spec });
+
+/** The host's `web` calls that of ten other teams. */
+export function edgeReportOf(host: number): EdgeReport {
+  const endOf = (team: number) => ({
+    workload: "web",
+    namespace: teamOf(team),
+    identity: `spiffe://${TRUST_DOMAIN_DEFAULT}/ns/${teamOf(team)}/sa/app`,
+  });
+  const edges = range(10).map(
+    (n): EdgeSample => ({
+      ...{ reporter: "source", source: endOf(host), destination: endOf(host + n + 1) },
+      ...{ service: `web.${teamOf(host + n + 1)}.mesh`, protocol: "http", security: "mutual_tls" },
+      ...{ requests: 50, failed: 0, answers: [], latencies: [[2, 50]], opened: 0, broken: 0 },
+      ...{ sentBytes: 50_000, receivedBytes: 10_000 },
+    }),
+  );
+  return {
+    type: "edges",
+    format: EDGES_FORMAT,
+    overMs: EDGE_REPORT_INTERVAL_MS,
+    edges,
+    omitted: 0,
+  };
+}

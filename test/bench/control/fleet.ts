@@ -39,7 +39,12 @@ export class Fleet {
   /** Resolves when all hosts that have joined are current. */
   static async start(contender: Contender, mesh: PreparedMesh): Promise<Fleet> {
     const server = new Server(contender.meshctl, copyState(mesh, contender.directory));
-    const fleet = new Fleet(await server.start(), mesh);
+    return Fleet.connect(await server.start(), mesh);
+  }
+
+  /** The same with a server that runs already. */
+  static async connect(server: Server, mesh: PreparedMesh): Promise<Fleet> {
+    const fleet = new Fleet(server, mesh);
     await inLanes(mesh.hosts.length, CONNECTS_AT_ONCE, async (i) => {
       await fleet.add(i, mesh.hosts[i] as Credentials);
     });
@@ -78,7 +83,7 @@ export class Fleet {
       await setTimeout(quietMs(this.standIns.size));
       const failure = [...this.standIns].find((one) => one.failure !== undefined)?.failure;
       if (failure !== undefined) throw new Error(failure);
-      const isQuiet = () => [...this.standIns].every(({ heardAtMs }) => heardAtMs < sinceMs);
+      const isQuiet = () => [...this.standIns].every(({ messageAtMs }) => messageAtMs < sinceMs);
       if (!isQuiet()) continue;
       const { usage } = this.server;
       if ((await this.#isCurrent()) && isQuiet()) return usage;

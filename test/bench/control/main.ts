@@ -3,22 +3,25 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "nod
 import { cpus, loadavg, tmpdir } from "node:os";
 import { resolve } from "node:path";
 import { parseArgs } from "node:util";
-import { both, oneHost, rollout, smallChanges, titleOf } from "./change-cases.ts";
+import { oneHost, type Results, rollout, smallChanges, titleOf } from "./change-cases.ts";
 import { TEAMS } from "./documents.ts";
 import { BEFORE, buildNow, commandOf } from "./executables.ts";
 import { type Figure, figureTable, withControlSection } from "./figures.ts";
 import { type Contender, Fleet } from "./fleet.ts";
 import { enterNamespaces } from "./network.ts";
+import { atRest, failover, restart, restartFigures } from "./outage-cases.ts";
 import { prepareMesh } from "./prepared-mesh.ts";
+import { traffic } from "./traffic-case.ts";
 
-const CASES = ["change", "host", "memory", "rollout"] as const;
+const CASES = ["change", "host", "memory", "restart", "failover", "rollout", "traffic"] as const;
 const PAGE = "docs/benchmarks.md";
 const USAGE = `npm run bench:control -- [OPTION]...
-  --only CASE,...         of ${CASES.join(", ")}; default all
+  --only CASE,...         of ${CASES.join(", ")}; default: all but traffic
   --agents N              default 1000, at least ${TEAMS}; a host has room for 99 services, and each runs on two
   --services N            default 2000
   --rollout N             hosts of the roll-out; default 600
   --rollout-services N    default: as --services
+  --real-agents N         of the case traffic; default 60
   --rounds N              default 3
   --meshctl FILE          the executable, or cli/main.ts; default: build dist/meshctl
   --old FILE|REVISION     the executable of before; default ${BEFORE}; "none" measures one executable alone
@@ -31,6 +34,7 @@ const flag = { type: "boolean", default: false } as const;
 const { values } = parseArgs({
   options: {
     ...{ only: text, agents: text, services: text, rollout: text, "rollout-services": text },
+    "real-agents": text,
     ...{ rounds: text, meshctl: text, old: text, keep: text, json: flag, write: flag, help: flag },
   },
 });
@@ -58,8 +62,9 @@ const rolloutSizes = {
   agents: count("rollout", 600, TEAMS),
   services: count("rollout-services", sizes.services, TEAMS + 1),
 };
+const realAgents = count("real-agents", 60, 4);
 const rounds = count("rounds", 3, 1);
-const wanted = new Set(values.only?.split(",") ?? CASES);
+const wanted = new Set(values.only?.split(",") ?? CASES.filter((name) => name !== "traffic"));
 for (const name of wanted) if (!CASES.some((one) => one === name)) fail(`there is no case ${name}`);
 if (process.getuid?.() !== 0) fail("it makes network namespaces: run it as root");
 enterNamespaces();
@@ -93,27 +98,31 @@ async function run(name: (typeof CASES)[number], task: () => Promise<Figure[]>):
   figures.push(...found);
 }
 
-if (["change", "host", "memory"].some((name) => wanted.has(name))) {
-  const mesh = await timed("preparing", () => prepareMesh(maker, kept, sizes, sizes.agents));
+const joinedMesh = () => timed("preparing", () => prepareMesh(maker, kept, sizes, sizes.agents));
+
+if (["change", "host", "memory", "restart"].some((name) => wanted.has(name))) {
+  const mesh = await joinedMesh();
   const fleets = new Map<Contender["name"], Fleet>();
   for (const one of contenders)
     fleets.set(one.name, await timed(`connecting (${one.name})`, () => Fleet.start(one, mesh)));
   await run("change", () => smallChanges(fleets, rounds));
   await run("host", () => oneHost(fleets, rounds));
-  await run("memory", async () => {
-    await Bun.sleep(15_000);
-    const all = Object.fromEntries(fleets);
-    const of = (field: "VmRSS" | "VmHWM") => both<Fleet>(all, ({ server }) => server.memory(field));
-    return [
-      { name: "server", measure: "peak RSS MB", ...of("VmHWM"), must: 600, goal: 300 },
-      { name: "server at rest", measure: "RSS MB", ...of("VmRSS"), must: 400, goal: 200 },
-    ];
+  await run("memory", () => atRest(fleets));
+  await run("restart", async () => {
+    const results: Results<Awaited<ReturnType<typeof restart>>> = {};
+    for (const [name, fleet] of fleets) {
+      results[name] = await restart(fleet);
+      await fleet.stop();
+    }
+    return restartFigures(results);
   });
   for (const fleet of fleets.values()) await fleet.stop();
 }
+await run("failover", async () => failover(now, await joinedMesh()));
 await run("rollout", async () =>
   rollout(contenders, await prepareMesh(maker, kept, rolloutSizes, 0)),
 );
+await run("traffic", () => traffic(now, realAgents));
 
 const versionOf = ({ meshctl }: Contender): string =>
   Bun.spawnSync([...meshctl, "--version"])
@@ -126,6 +135,7 @@ const section =
 - ${contenders.map((one) => `${one.name}: ${versionOf(one)}`).join("; ")}
 - agents x services: ${titleOf(sizes)}; medians of ${rounds} rounds in turns; the mesh is in \`test/bench/control/documents.ts\`
 - Agents are light stand-ins with real mTLS sessions. They acknowledge at once, and do not gossip. They share the machine with the servers.
+- The three servers are measured for this executable only: agents of before know no other server. Record 86 defines the cases of outages.
 - Bytes are counted on the server's network interface, with all headers. CPU is the scheduler's count for the server's process.
 
 ${figureTable(figures)}`;

@@ -30,10 +30,10 @@ export interface Machine {
 
 let machines = 0;
 
-/** In the new namespace `eth0` leads to the stand-ins, and `eth1` to Consul. */
-export function addMachine(): Machine {
+/** In the new namespace `eth0` leads to the other hosts. A server also has `eth1`, which leads to Consul. */
+export function addMachine(isServer = false): Machine {
   const n = machines++;
-  const namespace = `server-${n}`;
+  const namespace = `machine-${n}`;
   const cable = (inner: string, network: string, route: string): string => `
     ip link add ${inner}-${n} type veth peer name ${inner} netns ${namespace}
     ip address add ${network}.1/24 dev ${inner}-${n}; ip link set ${inner}-${n} up
@@ -42,8 +42,20 @@ export function addMachine(): Machine {
   shell(`
     ip netns add ${namespace}; ip -n ${namespace} link set lo up
     ${cable("eth0", `10.81.${n}`, "default")}
-    ${cable("eth1", `10.82.${n}`, CONSUL_ADDRESS)}`);
+    ${isServer ? cable("eth1", `10.82.${n}`, CONSUL_ADDRESS) : ""}`);
   return { namespace, address: `10.81.${n}.2` };
+}
+
+/** Drops all packets between a server and Consul. */
+export const cutFromConsul = ({ namespace }: Machine): void =>
+  shell(`ip link set ${namespace.replace("machine", "eth1")} down`);
+
+/** Lets machines reach each other, and gives them a resolv.conf that does not depend on this machine's. Nothing answers there. */
+export function forwardBetweenMachines(directory: string): void {
+  shell(`
+    sysctl -qw net.ipv4.ip_forward=1
+    echo nameserver 10.80.255.1 > ${directory}/resolv.conf; chmod 644 ${directory}/resolv.conf
+    mount --bind ${directory}/resolv.conf /etc/resolv.conf`);
 }
 
 const shell = (script: string): void => void execFileSync("sh", ["-ec", script]);

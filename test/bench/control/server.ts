@@ -21,7 +21,7 @@ const START_MAX_MS = 300_000;
 
 export class Server {
   readonly url: string;
-  readonly machine: Machine = addMachine();
+  readonly machine: Machine = addMachine(true);
   readonly #command: readonly string[];
   readonly #stateDir: string;
   readonly #agent = new Agent({ keepAlive: true });

@@ -1,12 +1,23 @@
 // A light stand-in for one agent: a real session with the host's own certificate and address. It acknowledges each version at once.
+// After goLive() it also pings, reports traffic, gives up on a silent server and reconnects, all with the agent's own timing.
 import { createSecureContext, type SecureContext } from "node:tls";
 import { SPEAKS_CREDENTIALS } from "../../../agent/api/credentials.ts";
 import { SPEAKS_CHUNKS, SPEAKS_DELTAS } from "../../../agent/api/deltas.ts";
-import { SPEAKS_GOSSIP } from "../../../agent/api/gossip.ts";
+import { EDGE_REPORT_INTERVAL_MS, type EdgeReport } from "../../../agent/api/edges.ts";
+import {
+  type MemberChange,
+  type PoolTags,
+  SPEAKS_GOSSIP,
+  speaksMembers,
+} from "../../../agent/api/gossip.ts";
+import { SPEAKS_SERVERS } from "../../../agent/api/server-list.ts";
+import { SeededRandom } from "../../../agent/base/clock.ts";
+import { ServerChoice } from "../../../agent/control/server-choice.ts";
+import { PING_INTERVAL_MS, SILENCE_MAX_MS } from "../../../agent/control/server-session.ts";
 import { chunksOf } from "../../../agent/pki/version-digest.ts";
 import { ANNOUNCED } from "../../../agent/policy/closed/enforced-fields.ts";
 import type { Credentials } from "../../support/config-server-client.ts";
-import { hostName } from "./documents.ts";
+import { edgeReportOf, hostName } from "./documents.ts";
 import { HeldVersion, parsed } from "./held-version.ts";
 import { LightWebSocket } from "./light-websocket.ts";
 import { addressOfHost } from "./network.ts";
@@ -14,71 +25,125 @@ import type { Server } from "./server.ts";
 
 const HEAD_BYTES = 160;
 
+/** All times are monotonic. */
 export class StandIn {
   readonly index: number;
   readonly held = new HeldVersion();
-  /** Monotonic times of the last acknowledgement, and of the last message. */
+  readonly choice: ServerChoice;
   ackedAtMs = Number.NEGATIVE_INFINITY;
-  heardAtMs = Number.NEGATIVE_INFINITY;
-  /** Why the last session ended. */
+  messageAtMs = Number.NEGATIVE_INFINITY;
+  /** When each session began. */
+  readonly openedAtMs: number[] = [];
+  /** The server of the open session. */
+  url: string | undefined;
+  /** Why the session ended before goLive(). */
   failure: string | undefined;
-  readonly #server: Server;
   readonly #context: SecureContext;
   #socket: LightWebSocket | undefined;
-  #pool: { readonly list: string; readonly access: string } | undefined;
-  #onVersion: (() => void) | undefined;
+  #pool: PoolTags | undefined;
+  #first: PromiseWithResolvers<void> = Promise.withResolvers();
+  #report: EdgeReport | undefined;
+  #heardAtMs = 0;
+  #dialTimer: Timer | undefined;
+  #tickTimer: Timer | undefined;
 
   constructor(index: number, credentials: Credentials, server: Server) {
     this.index = index;
-    this.#server = server;
     this.#context = createSecureContext({ ...credentials, ca: [...server.trustBundle] });
+    const config = { host: hostName(index), servers: [server.url] };
+    this.choice = new ServerChoice(config, { random: new SeededRandom(index + 1) });
   }
 
   /** Resolves at the first version. */
   start(): Promise<void> {
-    return new Promise((resolve, reject) => {
-      this.#onVersion = resolve;
-      const address = addressOfHost(this.index);
-      this.#socket = new LightWebSocket(this.#server.url, address, this.#context, {
-        onOpen: () => this.#socket?.send(this.#hello()),
-        onHeard: () => undefined,
-        onMessage: (message) => this.#hear(message),
-        onClose: (reason) => {
-          this.failure = `${hostName(this.index)} lost its session: ${reason}`;
-          this.held.interrupt();
-          reject(new Error(this.failure));
-        },
-      });
-    });
+    this.#dial();
+    return this.#first.promise;
+  }
+
+  goLive(): void {
+    if (this.#report !== undefined) return;
+    this.#report = edgeReportOf(this.index);
+    this.#heardAtMs = performance.now();
+    this.#tick(this.index, Math.random() * PING_INTERVAL_MS);
   }
 
   stop(): void {
     this.#socket?.close();
+    clearTimeout(this.#dialTimer);
+    clearTimeout(this.#tickTimer);
+  }
+
+  #dial(): void {
+    const [url = ""] = this.choice.servers;
+    if (this.#report !== undefined)
+      this.#dialTimer = setTimeout(() => this.#fail("no answer"), this.choice.connectTimeoutMs);
+    this.#socket = new LightWebSocket(url, addressOfHost(this.index), this.#context, {
+      onOpen: () => {
+        clearTimeout(this.#dialTimer);
+        this.url = url;
+        this.openedAtMs.push(performance.now());
+        this.#socket?.send(this.#hello());
+      },
+      onHeard: () => {
+        this.#heardAtMs = performance.now();
+      },
+      onMessage: (message) => this.#hear(message),
+      onClose: (reason) => this.#fail(reason),
+    });
+  }
+
+  #fail(reason: string): void {
+    this.#socket?.close();
+    clearTimeout(this.#dialTimer);
+    this.held.interrupt();
+    const waitMs = this.choice.failed(this.url !== undefined);
+    this.url = undefined;
+    if (this.#report !== undefined) this.#dialTimer = setTimeout(() => this.#dial(), waitMs);
+    else {
+      this.failure = `${hostName(this.index)} lost its session: ${reason}`;
+      this.#first.reject(new Error(this.failure));
+    }
+  }
+
+  #tick(count: number, afterMs: number): void {
+    const dueMs = performance.now() + afterMs;
+    this.#tickTimer = setTimeout(() => {
+      this.#tick(count + 1, PING_INTERVAL_MS);
+      if (this.url === undefined) return;
+      // As in the agent, time in which this process could not listen is not the server's silence.
+      this.#heardAtMs += performance.now() - dueMs;
+      if (performance.now() - this.#heardAtMs >= SILENCE_MAX_MS) return this.#fail("silent");
+      this.#socket?.ping();
+      const isDue = count % (EDGE_REPORT_INTERVAL_MS / PING_INTERVAL_MS) === 0;
+      if (isDue && this.#report !== undefined) this.#socket?.send(this.#report);
+    }, afterMs);
   }
 
   /** Servers ignore the words of `speaks` that they do not know. */
   #hello(): object {
     const { hashes, position, isFlat } = this.held;
-    const members = `members/1${this.#pool ? `=${this.#pool.list}.${this.#pool.access}` : ""}`;
     const deltas = isFlat ? [SPEAKS_DELTAS] : [SPEAKS_DELTAS, SPEAKS_CHUNKS];
+    const pool = [SPEAKS_GOSSIP, speaksMembers(this.#pool)];
     return {
       ...{ type: "hello", agentVersion: "0.1.0", host: hostName(this.index), runs: ANNOUNCED },
       ...{ ...position, units: isFlat ? hashes : chunksOf(hashes) },
-      speaks: [SPEAKS_GOSSIP, SPEAKS_CREDENTIALS, members, ...deltas],
+      speaks: [SPEAKS_CREDENTIALS, SPEAKS_SERVERS, ...pool, ...deltas],
     };
   }
 
   #hear(message: readonly Buffer[]): void {
-    this.heardAtMs = performance.now();
+    this.messageAtMs = performance.now();
     const head = Buffer.concat(message.slice(0, HEAD_BYTES), HEAD_BYTES).toString("latin1");
     const type = /^{"type":"([^"]+)"/.exec(head)?.[1] ?? "";
+    if (type === "servers") this.choice.hear(parsed(message));
     if (type === "members") {
-      const { to, access } = parsed<{ to: string; access?: { tag: string } }>(message);
+      const { to, access } = parsed<MemberChange>(message);
       this.#pool = { list: to, access: access?.tag ?? this.#pool?.access ?? "" };
     }
     if (!this.held.hear(type, head, message)) return;
     this.#socket?.send({ type: "ack", ...this.held.position });
-    this.ackedAtMs = this.heardAtMs;
-    this.#onVersion?.();
+    this.ackedAtMs = this.messageAtMs;
+    this.choice.succeeded();
+    this.#first.resolve();
   }
 }

@@ -1,0 +1,104 @@
+// A host with a real agent and an app, in a network namespace of its own.
+import { type ChildProcessByStdio, spawn } from "node:child_process";
+import { once } from "node:events";
+import { chownSync, mkdirSync, openSync, readFileSync } from "node:fs";
+import type { Readable, Writable } from "node:stream";
+import { setTimeout } from "node:timers/promises";
+import { ADMIN_PATHS, type AgentStatus } from "../../../agent/api/admin.ts";
+import { run, runOrThrow } from "../../../cli/demo/shell.ts";
+import { BACKEND, UID } from "../../e2e/ports.ts";
+import { enter, eventually } from "../../support/hosts.ts";
+import type { Calls } from "./calling-app.ts";
+import { addMachine } from "./network.ts";
+
+/** Files that every user may run, and a directory that every user may enter. */
+export interface Programs {
+  readonly meshctl: string;
+  readonly runtime: string;
+  readonly app: string;
+  readonly directory: string;
+}
+
+const AGENT = { uid: UID.agent, capabilities: ["net_admin", "net_raw", "net_bind_service"] };
+const READY_MAX_MS = 60_000;
+
+export class RealHost {
+  readonly name: string;
+  readonly #stateDir: string;
+  readonly #namespace = addMachine().namespace;
+  readonly #programs: Programs;
+  readonly #app: ChildProcessByStdio<Writable, Readable, null>;
+
+  constructor(name: string, programs: Programs) {
+    this.name = name;
+    this.#programs = programs;
+    this.#stateDir = `${programs.directory}/${name}`;
+    mkdirSync(this.#stateDir, { mode: 0o700 });
+    chownSync(this.#stateDir, UID.agent, UID.agent);
+    const [file = "", ...words] = enter(this.#namespace, { uid: UID.backend });
+    const app = [programs.runtime, programs.app, name, `${BACKEND.http}`];
+    const env = { PATH: process.env["PATH"] };
+    this.#app = spawn(file, [...words, ...app], {
+      cwd: "/",
+      env,
+      stdio: ["pipe", "pipe", "inherit"],
+    });
+  }
+
+  /** Joins, and starts the agent. Resolves when the agent says that it is ready. */
+  async start(token: string): Promise<void> {
+    const meshctl = [...enter(this.#namespace, AGENT), this.#programs.meshctl];
+    const state = ["--state-dir", this.#stateDir];
+    const join = [...meshctl, "join", "-", "--no-check", "--name", this.name, ...state];
+    await runOrThrow(join, { input: token, timeoutMs: 120_000 });
+    const log = openSync(`${this.#stateDir}.log`, "a");
+    const [file = "", ...words] = [...meshctl, "agent", ...state, "--workers", "1"];
+    const more = ["--admin-socket", `${this.#stateDir}/admin.sock`, "--access-log", "errors"];
+    spawn(file, [...words, ...more], { cwd: "/", stdio: ["ignore", log, log] });
+    const isReady = async () => (await this.#ask(ADMIN_PATHS.ready))?.ok || setTimeout(200, false);
+    await eventually(`${this.name} is ready`, isReady, READY_MAX_MS);
+  }
+
+  /** A probe must find the first app ready before any call can succeed. */
+  async untilWebAnswers(): Promise<void> {
+    const curl = [
+      ...enter(this.#namespace, { uid: UID.backend }),
+      "curl",
+      "-sfm5",
+      "web.default.mesh",
+    ];
+    await eventually(
+      "web answers",
+      async () => (await run(curl)).code === 0 || setTimeout(500, false),
+      READY_MAX_MS,
+    );
+  }
+
+  call(): void {
+    this.#app.stdin.write("\n");
+  }
+
+  async endCalls(): Promise<Calls> {
+    this.#app.stdin.end();
+    let text = "";
+    while (!text.endsWith("\n")) text += (await once(this.#app.stdout, "data"))[0];
+    return JSON.parse(text);
+  }
+
+  async status(): Promise<AgentStatus | undefined> {
+    return (await this.#ask(ADMIN_PATHS.status))?.json() as Promise<AgentStatus> | undefined;
+  }
+
+  /** The agent's warnings, errors and failed requests. */
+  get troubles(): string[] {
+    const lines = readFileSync(`${this.#stateDir}.log`, "utf8").split("\n");
+    return lines.filter((line) => line !== "" && !/\binfo\b/i.test(line.slice(0, 80)));
+  }
+
+  /** Undefined: the agent does not listen yet. */
+  #ask(path: string): Promise<Response | undefined> {
+    return fetch(`http://agent${path}`, { unix: `${this.#stateDir}/admin.sock` }).catch(
+      () => undefined,
+    );
+  }
+}

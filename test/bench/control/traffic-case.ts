@@ -1,0 +1,202 @@
+// Real agents serve traffic through a roll-out, 100 endpoint changes a second and the loss of their server.
+// Every host serves `web`, and calls `web` and `pool` four times a second. The endpoints of `pool` have no agents, and keep changing.
+import { mkdtempSync } from "node:fs";
+import { createServer } from "node:http";
+import { setTimeout } from "node:timers/promises";
+import { parseJoinToken } from "../../../agent/api/join-token.ts";
+import type { ApplyResponse } from "../../../agent/api/operator-api.ts";
+import { BACKEND, UID } from "../../e2e/ports.ts";
+import { eventually } from "../../support/hosts.ts";
+import { PublicPlace } from "../../support/public-place.ts";
+import { startConsulServers } from "./consul-servers.ts";
+import type { Figure } from "./figures.ts";
+import type { Contender } from "./fleet.ts";
+import { addressOfHost, forwardBetweenMachines } from "./network.ts";
+import { inLanes } from "./prepared-mesh.ts";
+import { RealHost } from "./real-host.ts";
+import { Server } from "./server.ts";
+
+const CHANGES_PER_SECOND = 100;
+const POOL_SIZE = 100;
+/** A change moves an endpoint to the next of these addresses. All of them answer. */
+const POOL_ADDRESSES = 60_000;
+const STARTS_AT_ONCE = 4;
+/** The changes go on for this long after the last host has started. */
+const CHURN_AFTER_MS = 10_000;
+const CURRENT_MAX_MS = 30_000;
+
+export async function traffic(contender: Contender, count: number): Promise<Figure[]> {
+  const [executable = "", script] = contender.meshctl;
+  if (script !== undefined) throw new Error("real agents need an executable: run `npm run build`");
+  const place = new PublicPlace("ironmesh-bench-hosts");
+  process.on("exit", () => place.remove());
+  const programs = {
+    ...{ directory: place.directory, runtime: place.runtime },
+    meshctl: place.copy(executable, "meshctl"),
+    app: await place.program(new URL("./calling-app.ts", import.meta.url).pathname),
+  };
+  forwardBetweenMachines(place.directory);
+  createServer({ keepAliveTimeout: 0 }, (from, to) => to.end(from.socket.localAddress)).listen(
+    BACKEND.http,
+    "0.0.0.0",
+  );
+  const { servers, stop } = await startConsulServers(contender, await declare(contender));
+  const [first, ...survivors] = servers;
+  const token = await tokenForAll(first, servers.length);
+  const hosts: RealHost[] = [];
+  const arrive = (total: number) =>
+    inLanes(total - hosts.length, STARTS_AT_ONCE, async () => {
+      const host = new RealHost(`web-${hosts.length}`, programs);
+      hosts.push(host);
+      await host.start(token);
+      if (hosts.length > 2) host.call();
+    });
+  await arrive(2);
+  for (const host of hosts) await host.untilWebAnswers();
+  for (const host of hosts) host.call();
+  await arrive(Math.floor(count * 0.9) - 1);
+  const churn = new Churn(survivors);
+  await Promise.all([arrive(count), setTimeout(1_000).then(() => first.stop())]);
+  await setTimeout(CHURN_AFTER_MS);
+  const changes = await churn.stop();
+  for (const host of hosts)
+    await eventually(
+      `${host.name} is current`,
+      () => isCurrent(host, changes.version),
+      CURRENT_MAX_MS,
+    );
+  const figures = await figuresOf(hosts, changes);
+  await stop();
+  return figures;
+}
+
+async function isCurrent(host: RealHost, version: number): Promise<boolean> {
+  const status = await host.status();
+  return (status?.server.isConnected && (status.version ?? 0) >= version) || setTimeout(200, false);
+}
+
+async function figuresOf(
+  hosts: readonly RealHost[],
+  changes: Awaited<ReturnType<Churn["stop"]>>,
+): Promise<Figure[]> {
+  const calls = await Promise.all(hosts.map((host) => host.endCalls()));
+  const failures = calls.flatMap((one) => one.failures);
+  for (const line of [...changes.failures, ...failures].slice(0, 30)) console.error(line);
+  if (failures.length > 0)
+    for (const host of hosts) console.error(host.name, host.troubles.slice(-8).join("\n"));
+  const called = (service: "web" | "pool") => new Set(calls.flatMap((c) => c.answers[service].all));
+  const stale = calls.filter(({ answers }) => !changes.addresses.has(answers.pool.last));
+  const rows: [measure: string, now: number, must?: number][] = [
+    ["requests", calls.reduce((sum, one) => sum + one.count, 0)],
+    ["failed requests", failures.length, 0],
+    ["hosts that served no request", hosts.length - called("web").size, 0],
+    ["endpoint changes per second", changes.perSecond],
+    ["changed endpoints that served requests", called("pool").size],
+    ["failed operator requests", changes.failures.length, 0],
+    ["hosts that called a removed endpoint at the end", stale.length, 0],
+  ];
+  const name = `${hosts.length} real agents`;
+  return rows.map(([measure, now, must]) => ({ name, measure, now, ...(must === 0 && { must }) }));
+}
+
+/** Sends the changes that are due to two servers in turn, without waiting for the other's answer: their commits race. */
+class Churn {
+  readonly #startMs = performance.now();
+  readonly #lanes: Promise<void>[];
+  readonly #failures: string[] = [];
+  /** By endpoint. */
+  readonly #addresses = new Map<number, string>();
+  #count = 0;
+  #version = 0;
+  #isStopped = false;
+
+  constructor(servers: readonly Server[]) {
+    this.#lanes = servers.map((server, lane) => this.#run(server, lane, servers.length));
+  }
+
+  async stop() {
+    this.#isStopped = true;
+    await Promise.all(this.#lanes);
+    return {
+      perSecond: (1_000 * this.#count) / (performance.now() - this.#startMs),
+      addresses: new Set(this.#addresses.values()),
+      ...{ version: this.#version, failures: this.#failures },
+    };
+  }
+
+  /** Each lane has endpoints of its own, so the order of two lanes' commits does not matter. */
+  async #run(server: Server, lane: number, lanes: number): Promise<void> {
+    let next = POOL_SIZE + lane;
+    while (!this.#isStopped) {
+      await setTimeout(100);
+      const due = POOL_SIZE + ((performance.now() - this.#startMs) * CHANGES_PER_SECOND) / 1_000;
+      const changes: number[] = [];
+      for (; next < due && changes.length < POOL_SIZE / lanes; next += lanes) changes.push(next);
+      if (changes.length === 0) continue;
+      const documents = changes.map(poolEntry);
+      try {
+        const { version } = await server.operate<ApplyResponse>("POST", "/v1/apply", { documents });
+        this.#version = Math.max(this.#version, version);
+        this.#count += changes.length;
+        for (const n of changes) this.#addresses.set(n % POOL_SIZE, poolEntry(n).spec.address);
+      } catch (cause) {
+        this.#failures.push(String(cause));
+      }
+    }
+  }
+}
+
+/** The endpoint of `pool` that change number `n` moves. */
+const poolEntry = (n: number) => ({
+  ...{ apiVersion: "networking.istio.io/v1", kind: "WorkloadEntry" },
+  metadata: { name: `pool-${n % POOL_SIZE}`, namespace: "default" },
+  spec: { address: addressOfHost(n % POOL_ADDRESSES), labels: { app: "pool" } },
+});
+
+const DOCUMENTS = [
+  {
+    ...{ apiVersion: "ironmesh.dev/v1", kind: "Workload", metadata: { name: "web" } },
+    spec: {
+      ...{ hostSelector: { matchLabels: { role: "web" } }, serviceAccount: "web" },
+      process: { uid: UID.backend },
+      probe: { tcpSocket: { port: BACKEND.http }, periodSeconds: 2, timeoutSeconds: 10 },
+      services: [
+        { name: "web", ports: [{ port: 80, targetPort: BACKEND.http, protocol: "HTTP" }] },
+      ],
+    },
+  },
+  {
+    ...{ apiVersion: "security.istio.io/v1", kind: "PeerAuthentication" },
+    ...{ metadata: { name: "default" }, spec: { mtls: { mode: "STRICT" } } },
+  },
+  {
+    ...{ apiVersion: "networking.istio.io/v1", kind: "ServiceEntry", metadata: { name: "pool" } },
+    spec: {
+      ...{ hosts: ["pool.test"], resolution: "STATIC", location: "MESH_INTERNAL" },
+      ports: [{ number: 80, targetPort: BACKEND.http, name: "http", protocol: "HTTP" }],
+      workloadSelector: { labels: { app: "pool" } },
+    },
+  },
+  ...Array.from({ length: POOL_SIZE }, (_, n) => poolEntry(n)),
+];
+
+async function declare({ meshctl, directory }: Contender): Promise<{ stateDir: string }> {
+  const stateDir = mkdtempSync(`${directory}/declared-`);
+  const server = await new Server(meshctl, stateDir).start();
+  await server.operate("POST", "/v1/apply", { documents: DOCUMENTS });
+  await server.stop("SIGTERM");
+  return { stateDir };
+}
+
+/** A group token from a server that has learned of all the others. */
+function tokenForAll(server: Server, serverCount: number): Promise<string> {
+  return eventually("a token that names all servers", async () => {
+    await setTimeout(500);
+    const { token } = await server.operate<{ token: string }>("POST", "/v1/tokens", {
+      ...{ host: "web-*", serviceAccounts: ["default/web"], labels: { role: "web" } },
+      group: { name: "web", hostsMax: 1_000 },
+    });
+    const read = parseJoinToken(token);
+    return read.ok && read.value.servers.length === serverCount && token;
+  });
+}
