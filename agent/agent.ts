@@ -492,7 +492,6 @@ export class Agent {
     await this.#threadCount.keep(snapshot.dataThreads);
     this.#containers.follow(snapshot);
     this.#taskNetworks.follow(snapshot);
-    this.#probes.follow(snapshot);
     this.#tellThreads(snapshot);
     await this.#waiters.until(
       THREADS_WAIT_MS,
@@ -501,6 +500,8 @@ export class Agent {
     this.#moves.serve();
     this.#hasHeardServer = this.#control !== undefined;
     await this.#taken.follow();
+    // After the rules: a ready app draws calls, and the agent cannot reach the app without them.
+    if (!this.#upgrade.isDone) this.#probes.follow(snapshot);
     const { summary } = this.#redirect;
     this.#life.status(`version ${epoch}.${version}, ${workloads.length} workloads; ${summary}`);
     if (this.#isReady && this.#predecessor !== undefined) await this.#succeed(this.#predecessor);

@@ -25,7 +25,7 @@ import type { IssueRefusal, Issuer } from "../ca/issuer.ts";
 import { hashOfSecret } from "../ca/secrets.ts";
 import { alsoAt, readyWith, returned } from "../push/host-changes.ts";
 import type { Hub } from "../push/hub.ts";
-import type { Mesh } from "../push/mesh.ts";
+import type { Mesh, Refusal } from "../push/mesh.ts";
 import type { Claimant } from "../push/seats.ts";
 import { type HostRecord, memberSince, type Store } from "../store/store.ts";
 import { BODY_BYTES_MAX, bounded, readBody, refuse, tooSoon } from "./answers.ts";
@@ -146,8 +146,8 @@ export function agentRoutes(deps: AgentRoutesDeps) {
         return c.json({ addresses } satisfies AddressesResponse);
       const waitMs = deps.limits.addresses(name, remoteAddress);
       if (waitMs > 0) return tooSoon(c, waitMs, `${name} keeps changing its addresses`);
-      await mesh.report(name, alsoAt(name, others, taken));
-      return c.json({ addresses: [first, ...others] } satisfies AddressesResponse);
+      const stored = await mesh.report(name, alsoAt(name, others, taken));
+      return unlessLost(c, stored, { addresses: [first, ...others] } satisfies AddressesResponse);
     })
     .post("/v1/readiness", bounded(BODY_BYTES_MAX), async (c) => {
       const host = await hostOf(c.env.peer, issuer.trustDomain, store);
@@ -166,8 +166,7 @@ export function agentRoutes(deps: AgentRoutesDeps) {
       if (ready.join() === before.join()) return c.json({ ready });
       const waitMs = deps.limits.readiness(name, remoteAddress);
       if (waitMs > 0) return tooSoon(c, waitMs, `apps of ${name} keep coming and going`);
-      await mesh.report(name, readyWith(name, ready));
-      return c.json({ ready });
+      return unlessLost(c, await mesh.report(name, readyWith(name, ready)), { ready });
     });
 }
 
@@ -222,6 +221,12 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
     trustBundle: issuer.trustBundle,
   } satisfies JoinResponse);
 }
+
+/** A report that lost the race against other servers was not stored. After a 503 the agent sends it again. */
+const unlessLost = (c: Context, stored: Result<unknown, Refusal>, answer: object): Response =>
+  !stored.ok && stored.error.code === "conflict"
+    ? refuse(c, 503, "conflict", "other servers kept changing the mesh: try again")
+    : c.json(answer);
 
 /** Reads the body, then checks the sender again. A host could delay its body until it is removed and another host has its name. */
 async function readHostsBody<T>(

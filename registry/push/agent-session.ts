@@ -37,6 +37,8 @@ import { type FeedDeps, VersionFeed } from "./version-feed.ts";
 export const HELLO_TIMEOUT_MS = 10_000;
 /** How long an agent may take to receive a version and answer it; slower ones are dropped and start again. */
 export const ANSWER_TIMEOUT_MS = 30_000;
+/** How long a server that may lag sends nothing to an agent with a newer version. After that, its state counts as restored from a copy. */
+export const CATCH_UP_MS = 15_000;
 
 /** WebSocket close codes of ours (RFC 6455 7.4.2 leaves 4000-4999 to applications). */
 export const CLOSE = {
@@ -67,6 +69,8 @@ export interface SessionDeps extends FeedDeps {
   readonly timers: Timers;
   readonly log: Log;
   latest(): Publication | undefined;
+  /** Another server may have sent the agent a version that this one has not read yet. */
+  mayLag?(): boolean;
   /** As of `latest`. */
   recordOf(host: string): HostRecord | undefined;
   /** The hub is about to offer a version to all sessions of this sort. */
@@ -128,6 +132,7 @@ export class AgentSession {
   readonly #questions: AgentQuestions<DecisionAnswer>;
   #speaksUpgrades = false;
   #speaksServers = false;
+  #isCatchingUp = false;
   readonly #upgrades: AgentQuestions<UpgradeReport>;
 
   constructor(who: AgentPeer, deps: SessionDeps) {
@@ -185,7 +190,7 @@ export class AgentSession {
     const [publication, feed] = [this.#deps.latest(), this.#feed];
     if (this.#state !== "current" || publication === undefined || feed === undefined) return false;
     const { position } = publication;
-    if (position === this.#offered?.position) return false;
+    if (position === this.#offered?.position || (this.#isCatchingUp && this.#isAhead)) return false;
     const view = publication.viewFor(this.host);
     const edit = feed.editTo(view);
     const isNeeded = this.#isNeeded(position) || !edit.isEmpty;
@@ -322,23 +327,38 @@ export class AgentSession {
     this.#state = "current";
     this.#deps.canEnforce(this.#runs);
     this.#runs = [];
-    this.#warnIfAhead(this.#ran);
+    this.#isCatchingUp = this.#isAhead && this.#deps.mayLag?.() === true;
+    if (this.#isCatchingUp) this.#deps.timers.after(CATCH_UP_MS, () => this.#endCatchUp());
+    else this.#warnIfAhead();
     this.#deps.changed(this);
     this.offerGossip();
     this.offerCredentials();
     this.offer();
   }
 
-  #warnIfAhead({ epoch, version }: Position): void {
-    const publication = this.#deps.latest();
-    if (publication === undefined) return;
-    const { position } = publication;
-    if (epoch === position.epoch && version > position.version) {
-      this.#deps.log.error(
-        "agent runs a newer version than this server has, so it will refuse ours: was the state directory restored from an older copy? Then start `meshctl server --new-epoch` once",
-        { host: this.host, agentVersion: version, serverVersion: position.version },
-      );
-    }
+  /** The agent's hello named a newer version than this server has. */
+  get #isAhead(): boolean {
+    const position = this.#deps.latest()?.position;
+    return this.#ran.epoch === position?.epoch && this.#ran.version > position.version;
+  }
+
+  #endCatchUp(): void {
+    this.#isCatchingUp = false;
+    if (this.#state === "closed" || !this.#isAhead) return;
+    this.#warnIfAhead();
+    this.offer();
+  }
+
+  #warnIfAhead(): void {
+    if (!this.#isAhead) return;
+    this.#deps.log.error(
+      "agent runs a newer version than this server has, so it will refuse ours: was the state directory restored from an older copy? Then start `meshctl server --new-epoch` once",
+      {
+        host: this.host,
+        agentVersion: this.#ran.version,
+        serverVersion: this.#deps.latest()?.position.version,
+      },
+    );
   }
 
   async #send(feed: VersionFeed, position: Position, view: HostView, edit: Edit): Promise<void> {

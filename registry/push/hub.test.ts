@@ -5,7 +5,12 @@ import { SILENT_LOG } from "../../agent/base/log.ts";
 import { sample } from "../../test/support/reporting-mesh.ts";
 import { VirtualClock } from "../../test/support/virtual-clock.ts";
 import { NACK_REASONS_MAX } from "./agent-messages.ts";
-import { type AgentSession, ANSWER_TIMEOUT_MS, HELLO_TIMEOUT_MS } from "./agent-session.ts";
+import {
+  type AgentSession,
+  ANSWER_TIMEOUT_MS,
+  CATCH_UP_MS,
+  HELLO_TIMEOUT_MS,
+} from "./agent-session.ts";
 import { COALESCE_MS, Hub } from "./hub.ts";
 import { Publication, sha256Hex } from "./units.ts";
 
@@ -321,4 +326,43 @@ test("a host that was expelled and joined anew between two versions loses the se
   expect(socket.closed).toBeUndefined();
   hub.publish(member(3, 2_000));
   expect(socket.closed?.reason).toBe("this host is not a member any more");
+});
+
+const TWO_SERVERS = {
+  type: "servers",
+  servers: [["https://a"], ["https://b"]],
+  spreadMs: 0,
+} as const;
+
+test("a server that lags behind another sends an arriving agent no older version", async () => {
+  hub.publishServers(TWO_SERVERS);
+  hub.publish(publication(3));
+  hello({ epoch: 1, version: 5 });
+  for (const version of [4, 6]) {
+    clock.pass(1_000);
+    hub.publish(publication(version));
+    await settle();
+  }
+  expect(socket.versions).toEqual([6]);
+});
+
+test("a server that does not catch up sends its version after all, so that the refusal shows", async () => {
+  hub.publishServers(TWO_SERVERS);
+  hub.publish(publication(3));
+  hello({ epoch: 1, version: 5 });
+  clock.pass(CATCH_UP_MS);
+  await settle();
+  expect(socket.versions).toEqual([3]);
+});
+
+test("only agents that speak of servers get the list, and are handed over", () => {
+  const old = socket;
+  hello();
+  socket = new TestSocket();
+  session = connect("b", socket);
+  hello({ host: "b", speaks: ["servers/1"] });
+  hub.publishServers(TWO_SERVERS);
+  expect([old.sent, socket.sent]).toEqual([[], [TWO_SERVERS]]);
+  expect(hub.handOver()).toBe(1);
+  expect([old.closed, socket.closed?.code]).toEqual([undefined, 1013]);
 });

@@ -105,6 +105,7 @@ export class Hub {
       gossip: this.gossip,
       batchSigner: this.#batchSigner,
       latest: () => this.#latest,
+      mayLag: () => this.hasPeers,
       recordOf: (host) => this.#hosts.get(host),
       isOfferDue: (isFlat) => (isFlat ? this.#flatPushes : this.#pushes).isPending,
       canEnforce: (runs) =>
@@ -160,6 +161,11 @@ export class Hub {
     const moving = [...this.#sessions.values()].filter(({ canMove }) => canMove);
     for (const session of moving) session.close(1013, "this server cannot reach Consul");
     return moving.length;
+  }
+
+  /** Other servers write to the same store. */
+  get hasPeers(): boolean {
+    return (this.#servers?.servers.length ?? 1) > 1;
   }
 
   publishServers(list: ServerList): void {

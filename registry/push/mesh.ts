@@ -43,7 +43,11 @@ import { isRollout, type Steer, withStatuses } from "./rollout-steps.ts";
 import { asSentToAgents, selectionProblems } from "./selected-hosts.ts";
 
 export const DOCUMENTS_PER_APPLY_MAX = 20_000;
-const CONFLICT_RETRIES_MAX = 8;
+const CONFLICT_RETRIES_MAX = 32;
+/** With other servers, a commit is followed by a pause of this many times its duration. A server that lost the race needs that time
+ *  to read and compute again; without it, the winner's next commit would always come first. */
+const YIELD_PER_WORK = 2;
+const YIELD_MAX_MS = 1_000;
 
 export interface Refusal {
   readonly code: "invalid_resource" | "agents_cannot_run" | "not_found" | "conflict" | "forbidden";
@@ -88,6 +92,7 @@ export class Mesh {
   readonly #trials = new ChangeTrials();
   readonly #reports: HostReports<Result<ApplyResponse, Refusal>>;
   #turn: Promise<unknown> = Promise.resolve();
+  #yieldUntilMs = Number.NEGATIVE_INFINITY;
 
   constructor(config: { readonly settings: MeshSettings }, deps: MeshDeps) {
     this.settings = config.settings;
@@ -299,7 +304,20 @@ export class Mesh {
     by: { readonly who: string; readonly isDryRun: boolean },
     compute: (state: MeshState) => Result<Computed, Refusal>,
   ): Promise<Result<ApplyResponse, Refusal>> {
+    const { clock, timers, hub } = this.#deps;
+    const waitMs = this.#yieldUntilMs - clock.nowMs();
+    if (waitMs > 0 && hub.hasPeers && timers !== undefined)
+      await new Promise<void>((resolve) => timers.after(waitMs, resolve));
+    return this.#commitChange(by, compute);
+  }
+
+  async #commitChange(
+    by: { readonly who: string; readonly isDryRun: boolean },
+    compute: (state: MeshState) => Result<Computed, Refusal>,
+  ): Promise<Result<ApplyResponse, Refusal>> {
+    const { clock } = this.#deps;
     for (let attempt = 0; attempt < CONFLICT_RETRIES_MAX; attempt++) {
+      const startMs = clock.nowMs();
       const state = await this.#deps.store.state();
       const computed = compute(state);
       if (!computed.ok) return computed;
@@ -319,7 +337,13 @@ export class Mesh {
         who: by.who,
         atMs: this.#deps.clock.wallMs(),
       });
-      if (!committed.ok) continue; // Another server was faster: compute again from what it left.
+      if (!committed.ok) {
+        // Another server was faster. Agents get its change now, and this one is computed again.
+        await this.#publishStored();
+        continue;
+      }
+      const pauseMs = Math.min(YIELD_MAX_MS, (clock.nowMs() - startMs) * YIELD_PER_WORK);
+      this.#yieldUntilMs = clock.nowMs() + pauseMs;
       adopt();
       await this.#publish(candidate);
       return done;
