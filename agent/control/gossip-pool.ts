@@ -65,6 +65,7 @@ export class GossipPool {
   /** To be called before threads get the snapshot. */
   useSnapshot(snapshot: Snapshot): void {
     this.#hosts.useSnapshot(snapshot);
+    this.#session?.callsChanged();
   }
 
   /** As the host of that name. Traffic does not wait for it. */
@@ -76,6 +77,7 @@ export class GossipPool {
       {
         ...this.#deps,
         heartbeats: this.#heartbeats,
+        isCalled: (host) => this.#hosts.hasEndpoints(host),
         onHealth: (host, health) => this.#lower(host, health),
       },
     );
@@ -98,7 +100,7 @@ export class GossipPool {
   #lower(host: string, health: HostHealth): void {
     const { log } = this.#deps;
     const isDown = health !== "up";
-    const wasDown = this.#hosts.down.includes(host);
+    const wasDown = this.#hosts.isDown(host);
     this.#hosts.set(host, health);
     if (isDown && !wasDown) log.warn("a host takes no traffic", { host, health });
     else if (wasDown && !isDown) log.info("a host takes traffic again", { host });

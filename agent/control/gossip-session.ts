@@ -27,6 +27,8 @@ export interface GossipDeps {
   readonly random: Random;
   readonly log: Log;
   readonly heartbeats: HeartbeatSeat | undefined;
+  /** As in SwimDeps. */
+  isCalled?(host: string): boolean;
   /** Traffic should, or should not, go to that host. */
   onHealth(host: string, health: HostHealth): void;
 }
@@ -58,7 +60,7 @@ export class GossipSession {
     this.#config = config;
     this.#deps = deps;
     this.#swim = new Swim(
-      { name: config.name },
+      { name: config.name, tracksAll: config.name === SERVER_MEMBER },
       {
         ...deps,
         randomBytes,
@@ -150,6 +152,11 @@ export class GossipSession {
         this.#swim.clockSet();
         return;
     }
+  }
+
+  /** `isCalled` may have become true for some hosts. */
+  callsChanged(): void {
+    this.#swim.callsChanged();
   }
 
   /** Nobody answers at the host's address. */

@@ -40,6 +40,15 @@ export class HostBoard {
     return [...this.#down.keys()].sort();
   }
 
+  isDown(host: string): boolean {
+    return this.#down.has(host);
+  }
+
+  /** In the newest snapshot. */
+  hasEndpoints(host: string): boolean {
+    return this.#slotOf.has(host);
+  }
+
   /** To be called before threads get the snapshot: slots that changed hands are 0 by then. */
   useSnapshot({ endpoints, parts }: Pick<Snapshot, "endpoints" | "parts">): void {
     this.#slotOf = new Map(parts?.hostSlots);

@@ -1,7 +1,5 @@
-// Everybody the server named, and what this member knows of each: what is said (status, incarnation), and what it saw itself.
-import type { Random } from "../base/clock.ts";
+// This member's record of another one: the pool's claim about it (status, incarnation), and what this member saw itself.
 import type { Status } from "./claim.ts";
-import { isMemberName, MEMBERS_MAX } from "./codec.ts";
 import { placeOf } from "./place.ts";
 import type { WallReading } from "./pool-clock.ts";
 import type { MemberAddress } from "./roster.ts";
@@ -23,6 +21,7 @@ export interface MemberView extends MemberAddress {
 
 /** So many others must have asked it in vain; where the pool has only one other, that one. */
 const MISSED_BY = 2;
+const NO_ONE: readonly string[] = [];
 
 export class Member {
   readonly name: string;
@@ -30,6 +29,7 @@ export class Member {
   readonly place: number;
   address: string;
   port: number;
+  generation: string | undefined;
   /** Undefined: nothing was heard of it yet, good or bad. */
   known: { status: Status; incarnation: number; sinceMs: number } | undefined;
   suspicion: Suspicion | undefined;
@@ -38,7 +38,7 @@ export class Member {
   /** When somebody else last said that it answered him. */
   relayedMs = Number.NEGATIVE_INFINITY;
   /** Others that asked it for us in vain. */
-  readonly #missedBy = new Set<string>();
+  #missedBy: readonly string[] = NO_ONE;
   #missedByMin = MISSED_BY;
   /** When it was last asked in its turn. */
   probedMs = Number.NEGATIVE_INFINITY;
@@ -51,12 +51,17 @@ export class Member {
   lookSinceMs: number | undefined;
   /** What its clock said last. */
   wall: WallReading | undefined;
+  /** When it last refuted its death. */
+  returnedMs = Number.NEGATIVE_INFINITY;
+  /** Sweeps of the table since this record was last used. */
+  idleSweeps = 0;
 
-  constructor({ name, address, port }: MemberAddress) {
+  constructor({ name, address, port, generation }: MemberAddress) {
     this.name = name;
     this.place = placeOf(name);
     this.address = address;
     this.port = port;
+    this.generation = generation;
   }
 
   get wasHeard(): boolean {
@@ -70,11 +75,15 @@ export class Member {
   }
 
   get isSilent(): boolean {
-    const isGivenUp = this.known?.status === "dead" || this.known?.status === "left";
-    return (
-      this.isUnreachable &&
-      (this.wasHeard || (isGivenUp && this.#missedBy.size >= this.#missedByMin))
-    );
+    return this.isUnreachable && (this.wasHeard || (this.isGivenUp && this.isMissedByOthers));
+  }
+
+  get isGivenUp(): boolean {
+    return this.known?.status === "dead" || this.known?.status === "left";
+  }
+
+  get isMissedByOthers(): boolean {
+    return this.#missedBy.length >= this.#missedByMin;
   }
 
   /** So many others are asked to look for us. */
@@ -84,8 +93,13 @@ export class Member {
 
   /** What one of them told. */
   noteThird(third: string, hasAnswer: boolean): void {
-    if (hasAnswer) this.#missedBy.clear();
-    else if (this.#missedBy.size < MISSED_BY) this.#missedBy.add(third);
+    if (hasAnswer) this.forgetThirds();
+    else if (this.#missedBy.length < MISSED_BY && !this.#missedBy.includes(third))
+      this.#missedBy = [...this.#missedBy, third];
+  }
+
+  forgetThirds(): void {
+    this.#missedBy = NO_ONE;
   }
 
   /** `poolMs`: as PoolClock has it. */
@@ -105,7 +119,8 @@ export class Member {
     };
   }
 
-  moveTo({ address, port }: MemberAddress): void {
+  moveTo({ address, port, generation }: MemberAddress): void {
+    this.generation ??= generation;
     if (address === this.address && port === this.port) return;
     this.address = address;
     this.port = port;
@@ -113,85 +128,6 @@ export class Member {
     this.rttMs = undefined;
     this.isUnreachable = false;
     this.isLeaving = false;
-    this.#missedBy.clear();
-  }
-}
-
-export class MemberTable {
-  readonly self: string;
-  readonly #members = new Map<string, Member>();
-  readonly #random: Random;
-  /** In the order they are probed; shuffled anew after each round (SWIM 4.3: bounds the time to first detection). */
-  #ring: Member[] = [];
-  #ringAt = 0;
-  /** Rounds of probes that ended. */
-  round = 0;
-
-  constructor(self: string, random: Random) {
-    this.self = self;
-    this.#random = random;
-  }
-
-  /** Without this member itself. */
-  get size(): number {
-    return this.#members.size;
-  }
-
-  get(name: string): Member | undefined {
-    return this.#members.get(name);
-  }
-
-  all(): Iterable<Member> {
-    return this.#members.values();
-  }
-
-  /** Takes the server's list; returns who is no member any more. Names that are none, and those beyond MEMBERS_MAX, are left out. */
-  replace(list: readonly MemberAddress[]): Member[] {
-    const named = new Set<string>([this.self]);
-    for (const one of list) {
-      if (named.has(one.name) || !isMemberName(one.name) || named.size > MEMBERS_MAX) continue;
-      named.add(one.name);
-      const member = this.#members.get(one.name);
-      if (member === undefined) this.#members.set(one.name, new Member(one));
-      else member.moveTo(one);
-    }
-    const gone = [...this.#members.values()].filter((member) => !named.has(member.name));
-    for (const member of gone) this.#members.delete(member.name);
-    this.#shuffle();
-    return gone;
-  }
-
-  /** The next to be probed; undefined: nobody is left. Who does not answer us is looked at again in its own time. */
-  next(): Member | undefined {
-    for (let tries = 0; tries <= this.#ring.length; tries++) {
-      if (this.#ringAt >= this.#ring.length) {
-        this.#shuffle();
-        this.round++;
-      }
-      const member = this.#ring[this.#ringAt++];
-      if (member !== undefined && !member.isUnreachable) return member;
-    }
-    return undefined;
-  }
-
-  /** Up to `count` members at random of those that `suit`. */
-  sample(count: number, suits: (member: Member) => boolean): Member[] {
-    const found: Member[] = [];
-    // A few tries suffice in a healthy pool, and in a sick one nobody suits.
-    for (let tries = 0; tries < count * 8 && found.length < count; tries++) {
-      const member = this.#ring[Math.floor(this.#random.unit() * this.#ring.length)];
-      if (member !== undefined && suits(member) && !found.includes(member)) found.push(member);
-    }
-    return found;
-  }
-
-  #shuffle(): void {
-    const ring = [...this.#members.values()];
-    for (let i = ring.length - 1; i > 0; i--) {
-      const j = Math.floor(this.#random.unit() * (i + 1));
-      [ring[i], ring[j]] = [ring[j] as Member, ring[i] as Member];
-    }
-    this.#ring = ring;
-    this.#ringAt = 0;
+    this.forgetThirds();
   }
 }

@@ -3,7 +3,8 @@
 import type { Clock } from "../base/clock.ts";
 import type { Message } from "./codec.ts";
 import { type HeartbeatPlan, TOKEN_BYTES } from "./heartbeats.ts";
-import type { Member, MemberTable } from "./member.ts";
+import type { Member } from "./member.ts";
+import type { MemberTable } from "./member-table.ts";
 import { placeOf } from "./place.ts";
 
 /** This member's end of heartbeats, which another thread may run. */
@@ -61,6 +62,10 @@ export class Neighbours {
   /** Members came, went, died or returned. */
   changed(): void {
     this.#isStale = true;
+  }
+
+  watches(member: Member): boolean {
+    return this.#watched.some((one) => one.member === member);
   }
 
   #refresh(): void {

@@ -8,8 +8,10 @@
 import type { Clock, Timer, Timers } from "../base/clock.ts";
 import type { Awareness } from "./awareness.ts";
 import { type Message, NONCE_BYTES } from "./codec.ts";
+import { FollowUps } from "./follow-ups.ts";
 import { SECOND_LOOK_MS } from "./heartbeats.ts";
-import type { Member, MemberTable } from "./member.ts";
+import type { Member } from "./member.ts";
+import type { MemberTable } from "./member-table.ts";
 import type { Neighbours } from "./neighbours.ts";
 
 export const PROBE_EVERY_MS = 200;
@@ -35,9 +37,6 @@ export const LOOK_MS = 500;
 const LOOK_STEP_MS = 125;
 /** How many times longer a member that is not well itself looks: it counts its own absence already. */
 const LOOK_FACTOR_MAX = 2;
-/** An unreachable member is asked again this often; in large pools less, so that a sick host is not buried in questions. */
-const RELOOK_MS = 1_000;
-const RELOOK_MS_PER_MEMBER = 2;
 /** A timer that is later than this says that we were away. */
 const STALL_MS = 150;
 const ASKED_FOR_MS = 3_000;
@@ -72,9 +71,12 @@ export interface ProberDeps {
   onSilent(member: Member): void;
   /** isUnreachable or isLeaving changed, or it was heard for the first time. */
   onSeen(member: Member): void;
+  /** As in FollowUpsDeps. */
+  onDead(member: Member): void;
 }
 
 export class Prober {
+  readonly followUps: FollowUps;
   readonly #deps: ProberDeps;
   readonly #asked = new Map<number, Asked>();
   #relays = 0;
@@ -90,6 +92,17 @@ export class Prober {
 
   constructor(deps: ProberDeps) {
     this.#deps = deps;
+    this.followUps = new FollowUps({
+      table: deps.table,
+      nowMs: () => this.#now,
+      awakeMs: () => (this.#isJustBack ? undefined : this.#now - this.#awayForMs),
+      after: (ms, task) => this.#after(ms, task),
+      look: (member) => this.look(member),
+      ping: (member) => this.#ping(member),
+      pingByStream: (member) => this.#pingByStream(member),
+      askOthers: (member) => this.#askOthers(member),
+      onDead: deps.onDead,
+    });
   }
 
   start(): void {
@@ -166,15 +179,19 @@ export class Prober {
 
   /** Somebody asks us to ask. */
   askFor(by: Member, to: Member, nonce: number): void {
-    if (this.#relays >= RELAYS_MAX) return;
-    this.#relays++;
-    const sentMs = this.#now;
-    this.#ping(to, { by, nonce });
-    this.#after(this.#timeoutOf(to), () => {
-      this.#relays--;
-      if (to.heardMs >= sentMs) return;
-      this.#deps.say(by, { is: "no_answer", nonce, from: this.#deps.table.self, to: to.name });
-    });
+    const { table, say } = this.#deps;
+    const tellMiss = (): void => say(by, { is: "no_answer", nonce, from: table.self, to: to.name });
+    // Thousands may ask at once after a death, and this member has looked already.
+    if (table.isLarge && to.isUnreachable && to.isGivenUp) tellMiss();
+    else if (this.#relays < RELAYS_MAX) {
+      this.#relays++;
+      const sentMs = this.#now;
+      this.#ping(to, { by, nonce });
+      this.#after(this.#timeoutOf(to), () => {
+        this.#relays--;
+        if (to.heardMs < sentMs) tellMiss();
+      });
+    }
   }
 
   #probeNext(): void {
@@ -185,12 +202,11 @@ export class Prober {
     const isQuiet = nowMs - this.#newsMs > CALM_AFTER_MS;
     const isCalm = neighbours.areWatched && table.round > 0 && isQuiet;
     const silent = isCalm ? neighbours.nextSilent : undefined;
-    const isInTurn = silent === undefined || nowMs - this.#askedInTurnMs >= CALM_EVERY_MS;
-    const member = isInTurn ? table.next() : silent;
-    if (isInTurn) this.#askedInTurnMs = nowMs;
-    if (member !== undefined) this.#probe(member);
+    const greeted = table.takeUngreeted();
+    for (const member of greeted) this.#probe(member);
+    if (greeted.length === 0) this.#probeInTurnOr(silent);
     const everyMs =
-      table.round === 0
+      table.round === 0 || greeted.length > 0
         ? GREET_EVERY_MS
         : isCalm && silent === undefined
           ? CALM_EVERY_MS
@@ -198,6 +214,14 @@ export class Prober {
     const isResting = everyMs === CALM_EVERY_MS;
     const timer = this.#after(everyMs, () => this.#probeNext(), isResting ? CALM_SLACK_MS : 0);
     this.#next = { timer, isCalm: isResting };
+  }
+
+  #probeInTurnOr(silent: Member | undefined): void {
+    const nowMs = this.#now;
+    const isInTurn = silent === undefined || nowMs - this.#askedInTurnMs >= CALM_EVERY_MS;
+    const member = isInTurn ? this.#deps.table.next() : silent;
+    if (isInTurn) this.#askedInTurnMs = nowMs;
+    if (member !== undefined) this.#probe(member);
   }
 
   #probe(member: Member): void {
@@ -227,8 +251,10 @@ export class Prober {
 
   /** Each third has a nonce of its own, so that none can answer for the member, or for another third. */
   #askOthers(member: Member): void {
-    const from = this.#deps.table.self;
-    const suits = (one: Member) => one !== member && one.wasHeard && !one.isUnreachable;
+    const { self: from, isSparse } = this.#deps.table;
+    // Contacts shift with the member list, so a sparse table cannot wait until it has heard them.
+    const suits = (one: Member) =>
+      one !== member && !one.isUnreachable && (isSparse ? !one.isGivenUp : one.wasHeard);
     const thirds = this.#deps.table.sample(INDIRECT_MEMBERS, suits);
     member.askedBy(thirds.length);
     for (const third of thirds) {
@@ -262,32 +288,18 @@ export class Prober {
     const factor = Math.min(this.#deps.awareness.scale(1), LOOK_FACTOR_MAX);
     const patienceMs = factor * LOOK_MS + 2 * (member.rttMs ?? 0);
     const awakeMs = this.#now - since.sinceMs - (this.#awayForMs - since.awayForMs);
-    // Just back, it has not read yet what waits in its socket.
-    const isJustBack = this.#now - this.#awayMs < LOOK_STEP_MS;
-    if (awakeMs >= patienceMs && !isJustBack) {
+    if (awakeMs >= patienceMs && !this.#isJustBack) {
       member.lookSinceMs = undefined;
       member.isUnreachable = true;
       this.#deps.onSeen(member);
       // Whoever looked because somebody else suspects it confirms that; one that others reach is not accused.
       if (member.suspicion !== undefined) this.#deps.onSilent(member);
-      this.#lookAgain(member);
+      this.followUps.lookAgain(member);
       return;
     }
     this.#ping(member);
     if (step === 1) this.#pingByStream(member);
     this.#after(LOOK_STEP_MS, () => this.#lookOn(member, since, step + 1));
-  }
-
-  /** Until it answers. */
-  #lookAgain(member: Member): void {
-    const everyMs = Math.max(RELOOK_MS, RELOOK_MS_PER_MEMBER * this.#deps.table.size);
-    this.#after(everyMs, () => {
-      if (!member.isUnreachable || this.#deps.table.get(member.name) !== member) return;
-      this.#ping(member);
-      this.#pingByStream(member);
-      if (!member.wasHeard) this.#askOthers(member);
-      this.#lookAgain(member);
-    });
   }
 
   #heard(member: Member, rttMs: number, isLeaving: boolean): void {
@@ -361,6 +373,11 @@ export class Prober {
   }
   #forget(nonce: number): void {
     this.#asked.delete(nonce);
+  }
+
+  /** It has not read yet what waits in its socket. */
+  get #isJustBack(): boolean {
+    return this.#now - this.#awayMs < LOOK_STEP_MS;
   }
 
   get #now(): number {

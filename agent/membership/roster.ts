@@ -1,5 +1,6 @@
 // The server's member list, sorted by place in the ring. It is immutable and holds no state of any member, so the members of a simulated
 // pool share one. A lookup is a binary search, so a roster needs no index.
+import { isMemberName } from "./codec.ts";
 import { placeOf } from "./place.ts";
 
 /** As the server tells it: names and addresses never come from gossip. */
@@ -22,9 +23,9 @@ export class Roster {
     this.entries = entries;
   }
 
-  /** Of two members with one name the last counts. */
+  /** Of two members with one name the last counts. A name that no letter can carry is left out. */
   static of(members: readonly MemberAddress[]): Roster {
-    const unique = new Map(members.map((member) => [member.name, entryOf(member)]));
+    const unique = new Map(members.filter(isNamed).map((member) => [member.name, entryOf(member)]));
     return new Roster([...unique.values()].sort((a, b) => (isBefore(a, b.place, b.name) ? -1 : 1)));
   }
 
@@ -49,13 +50,15 @@ export class Roster {
       const at = search(entries, name);
       if (entries[at]?.name === name) entries.splice(at, 1);
     }
-    for (const member of put) {
+    for (const member of put.filter(isNamed)) {
       const at = search(entries, member.name);
       entries.splice(at, entries[at]?.name === member.name ? 1 : 0, entryOf(member));
     }
     return new Roster(entries);
   }
 }
+
+const isNamed = ({ name }: MemberAddress): boolean => isMemberName(name);
 
 function entryOf({ name, address, port, generation }: MemberAddress): Entry {
   return { name, address, port, generation, place: placeOf(name) };

@@ -6,6 +6,9 @@
 //
 // The keys are shared, so any member can say anything in anybody's name. Therefore: names and addresses come from the server;
 // answers go to the server's addresses; an answer counts only with the nonce of our question; and a claim only makes us look.
+//
+// A large pool (member-table.ts) differs in three ways: suspicions stay with the accuser (follow-ups.ts), news does not speed up probes,
+// and exchanges carry only bad news.
 import type { Clock, Random, Timers } from "../base/clock.ts";
 import { Awareness } from "./awareness.ts";
 import { BroadcastQueue } from "./broadcast-queue.ts";
@@ -21,7 +24,8 @@ import {
 } from "./codec.ts";
 import type { GossipNet } from "./gossip-net.ts";
 import { type Keyring, SEAL_BYTES } from "./keyring.ts";
-import { type Member, MemberTable, type MemberView } from "./member.ts";
+import type { Member, MemberView } from "./member.ts";
+import { MemberTable, type TableConfig } from "./member-table.ts";
 import { type HeartbeatSeat, Neighbours } from "./neighbours.ts";
 import { clockClaim, PoolClock, wallMsIn } from "./pool-clock.ts";
 import { LOOK_MS, PROBE_EVERY_MS, Prober } from "./prober.ts";
@@ -37,6 +41,8 @@ export interface SwimDeps {
   readonly net: GossipNet;
   /** Undefined: this member neither sends heartbeats nor expects any. */
   readonly heartbeats?: HeartbeatSeat | undefined;
+  /** Whether this host may send traffic to that member. In a large pool only callers check a rumour. Default: true. */
+  isCalled?(name: string): boolean;
   /** What is said or seen of it changed. */
   onChange(member: MemberView): void;
   /** This member's own clock is that far ahead of the pool's, so it asks for no traffic; undefined: it is right again. */
@@ -53,6 +59,8 @@ const EXCHANGE_EVERY_MS = 30_000;
 /** The first few, and the next after one that nobody answered: the first partner may be as new as we are. */
 const EXCHANGE_SOON_MS = 1_000;
 const EXCHANGES_SOON = 3;
+/** Every large pool spreads news as one of this size does: to 16 of the 32 far contacts. A member then misses it with a chance of 2^-32. */
+const LARGE_RIDES_AS_FOR = 1_000;
 
 export class Swim {
   readonly #deps: SwimDeps;
@@ -62,6 +70,8 @@ export class Swim {
   readonly #prober: Prober;
   readonly #neighbours: Neighbours;
   readonly #clock: PoolClock;
+  /** Subjects of rumours that this member did not check, because it does not call them. */
+  readonly #unchecked = new Set<Member>();
   #incarnation = 0;
   #hasLeft = false;
   #isStopped = false;
@@ -71,9 +81,9 @@ export class Swim {
   /** Sealed by no key of ours, not a letter, or from nobody the server named. */
   refused = 0;
 
-  constructor(config: { readonly name: string }, deps: SwimDeps) {
+  constructor(config: TableConfig, deps: SwimDeps) {
     this.#deps = deps;
-    this.#table = new MemberTable(config.name, deps.random);
+    this.#table = new MemberTable(config, deps.random);
     this.#clock = new PoolClock(deps.clock);
     this.#neighbours = new Neighbours({
       ...deps,
@@ -90,6 +100,7 @@ export class Swim {
       sayByStream: (to, message) => this.#ask(to, { message, claims: this.#aboutHim(to) }),
       onSilent: (member) => this.#suspect(member),
       onSeen: (member) => this.#seen(member),
+      onDead: (member) => this.#declareDead(member),
     });
   }
 
@@ -111,12 +122,22 @@ export class Swim {
 
   /** Returns the names of the members that were removed. */
   setMembers(roster: Roster): string[] {
-    const before = this.#table.size;
-    const gone = this.#table.replace(roster.entries);
-    for (const { name } of gone) this.#queue.forget(name);
-    this.#neighboursChanged();
-    if (gone.length > 0 || this.#table.size !== before) this.#prober.hurry();
+    const table = this.#table;
+    const before = table.size;
+    const gone = table.replace(roster);
+    for (const member of gone) {
+      this.#queue.forget(member.name);
+      this.#unchecked.delete(member);
+    }
+    const isAffected = !table.isSparse || table.findNear();
+    if (isAffected || gone.some((one) => this.#neighbours.watches(one))) this.#neighboursChanged();
+    if (!table.isLarge && (gone.length > 0 || table.size !== before)) this.#prober.hurry();
     return gone.map(({ name }) => name);
+  }
+
+  /** `isCalled` may have become true for some members. */
+  callsChanged(): void {
+    for (const member of this.#unchecked) this.#check(member);
   }
 
   /** What this member's end of heartbeats tells: one came, the first of that neighbour or the first again. */
@@ -140,14 +161,16 @@ export class Swim {
     this.#prober.hurry();
   }
 
-  /** Others than this member itself. */
+  /** Others than this member itself. In a sparse table only those that it has asked or heard of. */
   get members(): MemberView[] {
     const { poolMs } = this.#clock;
-    return [...this.#table.all()].map((member) => member.view(poolMs));
+    return [...this.#table.all()]
+      .filter((one) => !this.#table.isSparse || one.known !== undefined || one.isUnreachable)
+      .map((member) => member.view(poolMs));
   }
   /** Nobody answers where it should be. */
   isSilent(name: string): boolean {
-    return this.#table.get(name)?.isSilent ?? false;
+    return this.#table.peek(name)?.isSilent ?? false;
   }
   get awareness(): number {
     return this.#awareness.score;
@@ -167,8 +190,8 @@ export class Swim {
     const from = this.#table.get(message.from);
     if (from === undefined || this.#isStopped) return undefined;
     this.#meet(from);
-    this.#hearClaims(letter.claims);
-    if (message.is === "exchange") return this.#seal(this.#everything());
+    this.#hearClaims(letter);
+    if (message.is === "exchange") return this.#seal(this.#everything(letter.claims));
     if (message.is !== "ping" || message.to !== this.#table.self) return undefined;
     return this.#seal({ message: this.#ack(message.nonce), claims: [this.#clockClaim] });
   }
@@ -190,7 +213,8 @@ export class Swim {
     if (from === undefined || this.#isStopped) return;
     this.#meet(from);
     // First the claims: a suspect that is pinged refutes in its answer.
-    this.#hearClaims(claims);
+    this.#hearClaims({ message, claims });
+    if (this.#table.isLarge && message.is !== "ack") this.#prober.followUps.recheck(from);
     switch (message.is) {
       case "ping":
         if (message.to === this.#table.self) this.#say(from, this.#ack(message.nonce));
@@ -246,15 +270,19 @@ export class Swim {
     this.#deps.onOwnClock(wasOff ? undefined : this.#clock.aheadMs);
   }
 
-  #hearClaims(claims: readonly Claim[]): void {
+  #hearClaims({ message, claims }: Letter): void {
+    const table = this.#table;
+    const isRumour = message.is === "gossip";
     for (const claim of claims) {
-      const member = this.#table.get(claim.name);
-      if (member !== undefined) this.#hearClaim(member, claim);
-      else if (claim.name === this.#table.self) this.#hearOfSelf(claim);
+      // An older agent's exchange lists all members. A sparse table makes no record for each.
+      const isPlain = claim.status === "alive" && !isRumour;
+      const member = isPlain ? table.peek(claim.name) : table.get(claim.name);
+      if (member !== undefined) this.#hearClaim(member, claim, isRumour);
+      else if (claim.name === table.self) this.#hearOfSelf(claim);
     }
   }
 
-  #hearClaim(member: Member, claim: Claim): void {
+  #hearClaim(member: Member, claim: Claim, isRumour: boolean): void {
     const { known } = member;
     if (!overrides(claim, known)) {
       const isSame = claim.status === "suspect" && claim.incarnation === known?.incarnation;
@@ -264,9 +292,29 @@ export class Swim {
       }
       return;
     }
-    this.#believe(member, claim);
-    if (claim.status !== "alive") this.#prober.look(member);
-    else this.#lookBack(member);
+    if (claim.status === "alive" && this.#table.isLarge) this.#welcomeBack(member);
+    this.#believe(member, claim, isRumour);
+    if (claim.status === "alive") this.#lookBack(member);
+    else this.#check(member);
+  }
+
+  #check(member: Member): void {
+    this.#unchecked.delete(member);
+    if (!this.#table.isLarge) this.#prober.look(member);
+    else if (member.wasHeard || (this.#deps.isCalled?.(member.name) ?? true))
+      this.#prober.followUps.check(member);
+    else this.#unchecked.add(member);
+  }
+
+  /** Large pools ask an unreachable member rarely, so its refutation has to end that state. */
+  #welcomeBack(member: Member): void {
+    this.#unchecked.delete(member);
+    if (member.known?.status === "dead") member.returnedMs = this.#deps.clock.nowMs();
+    if (member.wasHeard) this.#prober.followUps.recheck(member);
+    else if (member.known !== undefined) {
+      member.isUnreachable = false;
+      member.forgetThirds();
+    }
   }
 
   #hearOfSelf({ status, incarnation }: Claim): void {
@@ -282,20 +330,39 @@ export class Swim {
   /** Our own probe and those of others for us came to nothing. Of whom nobody ever heard that it lives is not accused. */
   #suspect(member: Member): void {
     const { known } = member;
-    if (known === undefined) return;
+    if (known === undefined || !this.#table.has(member)) return;
+    if (this.#table.isLarge && known.status === "alive") {
+      this.#prober.followUps.hold(member);
+      return;
+    }
     const claim: Claim = {
       name: member.name,
       status: "suspect",
       incarnation: known.incarnation,
       by: this.#table.self,
     };
-    this.#hearClaim(member, claim);
+    this.#hearClaim(member, claim, false);
+  }
+
+  #declareDead(member: Member): void {
+    const { name, known } = member;
+    const incarnation = known?.incarnation ?? 0;
+    this.#believe(member, { name, status: "dead", incarnation, by: this.#table.self }, false);
   }
 
   #seen(member: Member): void {
+    if (!this.#table.has(member)) return; // A look may end after the member's removal.
     this.#lookBack(member);
-    this.#neighboursChanged();
+    this.#changed(member);
     this.#deps.onChange(member.view(this.#clock.poolMs));
+  }
+
+  /** In a sparse table only near members can become neighbours, so others cause no work. */
+  #changed(member: Member): void {
+    const table = this.#table;
+    if (table.isSparse && !table.isNear(member) && !this.#neighbours.watches(member)) return;
+    if (table.isSparse) table.findNear();
+    this.#neighboursChanged();
   }
 
   #neighboursChanged(): void {
@@ -313,16 +380,19 @@ export class Swim {
   #meet(member: Member): void {
     if (member.known !== undefined) return;
     member.known = { status: "alive", incarnation: 0, sinceMs: this.#deps.clock.nowMs() };
-    this.#neighboursChanged();
+    this.#changed(member);
     this.#deps.onChange(member.view(this.#clock.poolMs));
   }
 
-  #believe(member: Member, claim: Claim): void {
+  #believe(member: Member, claim: Claim, isRumour: boolean): void {
     const { status, incarnation } = claim;
     const nowMs = this.#deps.clock.nowMs();
     const isSame = member.known?.status === status;
     // That somebody lives is no news to those who knew nothing bad of it: a large pool that starts would only speak of that.
-    const isNews = status !== "alive" || member.known !== undefined;
+    const isAliveNews = this.#table.isLarge
+      ? isRumour || (member.known?.status ?? "alive") !== "alive"
+      : member.known !== undefined;
+    const isNews = status !== "alive" || isAliveNews;
     member.known = {
       status,
       incarnation,
@@ -330,7 +400,7 @@ export class Swim {
     };
     member.suspicion = undefined;
     if (isNews) this.#tell(claim);
-    this.#neighboursChanged();
+    this.#changed(member);
     if (status === "suspect") this.#suspectFromNow(member, claim.by);
     this.#deps.onChange(member.view(this.#clock.poolMs));
   }
@@ -348,10 +418,9 @@ export class Swim {
     if (suspicion === undefined) return;
     const { dueMs } = suspicion;
     this.#deps.timers.after(Math.max(0, dueMs - this.#deps.clock.nowMs()), () => {
-      const { known } = member;
-      if (this.#isStopped || member.suspicion !== suspicion || known === undefined) return;
+      if (this.#isStopped || member.suspicion !== suspicion) return;
       // Confirmations brought it forward: that timer ran already, or is the one that counts.
-      if (suspicion.dueMs < dueMs || this.#table.get(member.name) !== member) return;
+      if (suspicion.dueMs < dueMs || !this.#table.has(member)) return;
       if (member.heardMs > suspicion.sinceMs) {
         // It answers us, so its refutation was lost, or its accuser lies: we at least do not say that it is dead. It hears what is
         // said of it from whoever asks it, and this one asks now.
@@ -359,13 +428,7 @@ export class Swim {
         this.#prober.look(member);
         return;
       }
-      const { incarnation } = known;
-      this.#believe(member, {
-        name: member.name,
-        status: "dead",
-        incarnation,
-        by: this.#table.self,
-      });
+      this.#declareDead(member);
     });
   }
 
@@ -384,7 +447,7 @@ export class Swim {
   }
 
   #tell(claim: Claim): void {
-    this.#prober.hurry();
+    if (!this.#table.isLarge) this.#prober.hurry();
     this.#queue.add(claim);
     if (this.#isNewsDue) return;
     this.#isNewsDue = true;
@@ -408,18 +471,23 @@ export class Swim {
       const next = (hasAnswer: boolean): void => {
         if (hasAnswer) this.#exchanges++;
         const isSettled = hasAnswer && this.#exchanges >= EXCHANGES_SOON;
+        if (isSettled) this.#table.sweep();
         this.#exchangeAfter((isSettled ? EXCHANGE_EVERY_MS * scale : EXCHANGE_SOON_MS) * vary);
       };
       const [partner] = this.#table.sample(1, (one) => !one.isUnreachable);
       if (partner === undefined) next(false);
-      else this.#ask(partner, this.#everything(), next);
+      else this.#ask(partner, this.#everything([]), next);
     });
   }
 
-  #everything(): Letter {
+  /** `asked`: the partner's claims. A large pool names a living member only to correct the partner. */
+  #everything(asked: readonly Claim[]): Letter {
+    const accused = new Set(asked.flatMap(({ name, status }) => (status === "alive" ? [] : name)));
     const claims: Claim[] = [this.#own];
     for (const { name, known } of this.#table.all()) {
-      if (known !== undefined) claims.push({ name, ...known, by: this.#table.self });
+      if (known === undefined) continue;
+      if (!this.#table.isLarge || known.status !== "alive" || accused.has(name))
+        claims.push({ name, ...known, by: this.#table.self });
     }
     return { message: { is: "exchange", from: this.#table.self }, claims };
   }
@@ -431,10 +499,16 @@ export class Swim {
   }
 
   #say(to: Member, message: Message): void {
-    const about = [...this.#aboutHim(to), ...(message.is === "ack" ? [this.#clockClaim] : [])];
-    const used = about.reduce((sum, claim) => sum + claimBytes(claim), letterBytes(message));
-    const bytesMax = DATAGRAM_BYTES_MAX - SEAL_BYTES - used;
-    const claims = [...about, ...this.#queue.take(bytesMax, this.#table.size + 1, to.name)];
+    const { isLarge, size } = this.#table;
+    const claims = this.#aboutHim(to);
+    if (message.is === "ack") claims.push(this.#clockClaim);
+    // In a large pool news rides only on gossip, which goes to contacts in turn. So an answer carries the refutation itself.
+    if (isLarge && message.is === "ack" && this.#incarnation > 0) claims.push(this.#own);
+    if (this.#queue.size > 0 && (!isLarge || message.is === "gossip")) {
+      const used = claims.reduce((sum, claim) => sum + claimBytes(claim), letterBytes(message));
+      const bytesMax = DATAGRAM_BYTES_MAX - SEAL_BYTES - used;
+      claims.push(...this.#queue.take(bytesMax, isLarge ? LARGE_RIDES_AS_FOR : size + 1, to.name));
+    }
     const sealed = this.#seal({ message, claims });
     if (sealed !== undefined) this.#deps.net.send(to, sealed);
   }

@@ -108,7 +108,7 @@ test("where everybody is away for up to 0.4 s again and again, the dead is found
   const windows: number[] = [];
   for (let seed = 1; seed <= 30; seed++) {
     const pool = sixMembers(seed);
-    for (const node of pool.nodes) stallAgainAndAgain(pool, node);
+    for (const node of pool.nodes) node.starve(400, 600);
     pool.clock.pass(10_000);
     const victim = pool.pick();
     victim.crash();
@@ -119,16 +119,6 @@ test("where everybody is away for up to 0.4 s again and again, the dead is found
   expect(windows[15]).toBeLessThanOrEqual(3_000);
   expect(windows[29]).toBeLessThanOrEqual(5_000);
 });
-
-function stallAgainAndAgain(pool: SimulatedPool, node: SimulatedNode): void {
-  pool.clock.after(pool.random.unit() * 600, () => {
-    node.freeze();
-    pool.clock.after(pool.random.unit() * 400, () => {
-      node.thaw();
-      stallAgainAndAgain(pool, node);
-    });
-  });
-}
 
 test("who comes back is found and refutes what was said of it, with all it knew forgotten", () => {
   const pool = sixMembers(3);

@@ -3,7 +3,7 @@
 import { type Random, SeededRandom } from "../../agent/base/clock.ts";
 import type { GossipNet } from "../../agent/membership/gossip-net.ts";
 import { HEARTBEAT_MS, type HeartbeatPlan, Heartbeats } from "../../agent/membership/heartbeats.ts";
-import { KEY_BYTES, Keyring } from "../../agent/membership/keyring.ts";
+import { KEY_BYTES, Keyring, SEAL_BYTES } from "../../agent/membership/keyring.ts";
 import type { MemberView } from "../../agent/membership/member.ts";
 import type { HeartbeatSeat } from "../../agent/membership/neighbours.ts";
 import { type MemberAddress, Roster } from "../../agent/membership/roster.ts";
@@ -24,6 +24,8 @@ export interface PoolConfig {
   readonly isUnsealed?: boolean;
   /** Every so many members are of a version that knows no heartbeats; 1: all. */
   readonly oldOnes?: number;
+  /** Whether one member sends traffic to another. Default: all call all. */
+  calls?(from: SimulatedNode, to: string): boolean;
 }
 
 export class SimulatedPool {
@@ -34,8 +36,11 @@ export class SimulatedPool {
   readonly key: Uint8Array;
   /** `FROM>TO`: nothing gets through in that direction. */
   readonly cuts = new Set<string>();
+  /** The server's list. All members share it. */
+  roster: Roster;
   #wrongAt = 0;
   datagrams = 0;
+  /** Of datagrams, streams and heartbeats, as sealed and without headers. */
   bytes = 0;
   heartbeats = 0;
 
@@ -44,19 +49,29 @@ export class SimulatedPool {
     this.random = new SeededRandom(config.seed);
     this.key = this.randomBytes(KEY_BYTES);
     this.nodes = Array.from({ length: config.members }, (_, i) => new SimulatedNode(this, i));
+    this.roster = Roster.of(this.nodes.map(({ address }) => address));
     for (const node of this.nodes) node.start();
   }
 
-  get addresses(): MemberAddress[] {
-    return this.nodes.map(({ address }) => address);
+  /** Gives all running members a new list. */
+  list(roster: Roster): void {
+    this.roster = roster;
+    for (const node of this.nodes)
+      for (const name of node.swim?.setMembers(roster) ?? []) node.lowered.delete(name);
   }
 
-  nodeAt({ port }: MemberAddress): SimulatedNode {
+  countLetter({ length }: Uint8Array): void {
+    this.bytes += length + (this.config.isUnsealed === true ? SEAL_BYTES : 0);
+  }
+
+  nodeAt({ port }: Pick<MemberAddress, "port">): SimulatedNode {
     return this.nodes[port - 1] as SimulatedNode;
   }
 
   randomBytes(count: number): Uint8Array {
-    return Uint8Array.from({ length: count }, () => this.random.int32() & 255);
+    const bytes = new Uint8Array(count);
+    for (let i = 0; i < count; i++) bytes[i] = this.random.int32() & 255;
+    return bytes;
   }
 
   keyring(): Keyring {
@@ -70,7 +85,9 @@ export class SimulatedPool {
 
   /** Whether a message from one to another arrives, the loss of the wire apart. */
   passes(from: SimulatedNode, to: SimulatedNode): boolean {
-    return from.isUp && to.isUp && !this.cuts.has(`${from.name}>${to.name}`);
+    return (
+      from.isUp && to.isUp && !(this.cuts.size > 0 && this.cuts.has(`${from.name}>${to.name}`))
+    );
   }
 
   delayMs(): number {
@@ -83,6 +100,7 @@ export class SimulatedPool {
 
   /** What a member that is up says wrongly: that another is not alive or should get no traffic though it is up, or not that it is dead. */
   disagreement(): string | undefined {
+    const dead = this.nodes.filter(({ isUp }) => !isUp);
     // Who was wrong last is asked first.
     for (let i = 0; i < this.nodes.length; i++) {
       const at = (this.#wrongAt + i) % this.nodes.length;
@@ -90,8 +108,11 @@ export class SimulatedPool {
       if (!node.isUp) continue;
       if (node.views.length === 0) return `${node.name} has not started`;
       const wrong = node.views.find((view) => isWrong(view, this.nodeAt(view).isUp));
-      if (wrong === undefined) continue;
+      // A member of a large pool has no view of most others.
+      const missed = dead.find(({ name }) => !node.lowered.has(name));
+      if (wrong === undefined && missed === undefined) continue;
       this.#wrongAt = at;
+      if (wrong === undefined) return `${node.name} has not lowered ${missed?.name}`;
       return `${node.name} says ${wrong.name} is ${wrong.status}${wrong.isDown ? ", down" : ""}`;
     }
     return undefined;
@@ -106,6 +127,11 @@ export class SimulatedPool {
     }
     return this.clock.nowMs() - startedMs;
   }
+}
+
+function isSame(one: Uint8Array, other: Uint8Array): boolean {
+  for (let i = 0; i < one.length; i++) if (one[i] !== other[i]) return false;
+  return true;
 }
 
 const isWrong = ({ status, isDown }: MemberView, isUp: boolean): boolean =>
@@ -128,6 +154,8 @@ export class SimulatedNode implements GossipNet {
   knownAheadMs: number | undefined;
   /** Member -> when this one last lowered it. */
   readonly lowered = new Map<string, number>();
+  /** Called with each view that changed. */
+  onChange: ((view: MemberView) => void) | undefined;
 
   constructor(pool: SimulatedPool, at: number) {
     this.#pool = pool;
@@ -167,11 +195,13 @@ export class SimulatedNode implements GossipNet {
         },
         turn: () => {
           for (const { port, token } of plan.sent) this.#beat(port, token);
-          const waiting = new Set(this.#waiting.splice(0).map(String));
-          return plan.awaited.reduce(
-            (came, { token }, i) => came | (waiting.has(`${token}`) ? 1 << i : 0),
-            0,
-          );
+          let came = 0;
+          for (const datagram of this.#waiting) {
+            const at = plan.awaited.findIndex(({ token }) => isSame(token, datagram));
+            if (at >= 0) came |= 1 << at;
+          }
+          this.#waiting.length = 0;
+          return came;
         },
       },
       onHeard: (name) => this.swim?.heartbeatHeard(name),
@@ -198,7 +228,8 @@ export class SimulatedNode implements GossipNet {
   #beat(port: number, datagram: Uint8Array): void {
     const pool = this.#pool;
     pool.heartbeats++;
-    const node = pool.nodeAt({ ...this.address, port });
+    pool.bytes += datagram.length;
+    const node = pool.nodeAt({ port });
     if (!pool.passes(this, node) || pool.random.unit() < pool.config.loss) return;
     pool.clock.after(pool.delayMs(), () => node.#waiting.push(datagram));
   }
@@ -221,7 +252,10 @@ export class SimulatedNode implements GossipNet {
         onOwnClock: (aheadMs) => {
           this.knownAheadMs = aheadMs;
         },
-        onChange: ({ name, isDown }) => {
+        isCalled: (name) => this.#pool.config.calls?.(this, name) ?? true,
+        onChange: (view) => {
+          const { name, isDown } = view;
+          this.onChange?.(view);
           if (!isDown) this.lowered.delete(name);
           else if (!this.lowered.has(name)) this.lowered.set(name, clock.nowMs());
         },
@@ -229,7 +263,7 @@ export class SimulatedNode implements GossipNet {
     );
     const swim = this.swim;
     clock.after(random.unit() * 200, () => {
-      swim.setMembers(Roster.of(this.#pool.addresses));
+      swim.setMembers(this.#pool.roster);
       swim.start();
     });
   }
@@ -243,6 +277,18 @@ export class SimulatedNode implements GossipNet {
     const waiting = this.#frozen ?? [];
     this.#frozen = undefined;
     for (const task of waiting) task();
+  }
+
+  /** Stalls for up to `stallMaxMs`, runs for up to `runMaxMs`, and so on for ever. */
+  starve(stallMaxMs: number, runMaxMs: number): void {
+    const { clock, random } = this.#pool;
+    clock.after(random.unit() * runMaxMs, () => {
+      this.freeze();
+      clock.after(random.unit() * stallMaxMs, () => {
+        this.thaw();
+        this.starve(stallMaxMs, runMaxMs);
+      });
+    });
   }
 
   #whenAwake(task: () => void): void {
@@ -261,7 +307,7 @@ export class SimulatedNode implements GossipNet {
   send(to: MemberAddress, datagram: Uint8Array): void {
     const pool = this.#pool;
     pool.datagrams++;
-    pool.bytes += datagram.length;
+    pool.countLetter(datagram);
     const node = pool.nodeAt(to);
     if (!pool.passes(this, node) || pool.random.unit() < pool.config.loss) return;
     pool.clock.after(pool.delayMs(), () => node.#whenAwake(() => node.swim?.receive(datagram)));
@@ -274,6 +320,7 @@ export class SimulatedNode implements GossipNet {
   ): void {
     const pool = this.#pool;
     const node = pool.nodeAt(to);
+    pool.countLetter(question);
     pool.clock.after(pool.delayMs(), () => {
       if (!pool.passes(this, node) || !pool.passes(node, this)) {
         pool.clock.after(STREAM_MS, () => this.#whenAwake(() => answer(undefined)));
@@ -281,6 +328,7 @@ export class SimulatedNode implements GossipNet {
       }
       node.#whenAwake(() => {
         const bytes = node.swim?.answer(question);
+        if (bytes !== undefined) pool.countLetter(bytes);
         pool.clock.after(pool.delayMs(), () => this.#whenAwake(() => answer(bytes)));
       });
     });

@@ -1,0 +1,143 @@
+// The prober's work on members that do not answer: asking again, and the steps that only large pools need (record 85).
+//
+// A rumour costs every member the same, and a pool has more slow hosts the larger it is. So in a large pool the suspicion stays with the
+// accuser, which holds it and keeps asking. Only a death becomes a rumour.
+import type { Member } from "./member.ts";
+import { type MemberTable, SMALL_POOL_MAX } from "./member-table.ts";
+
+export interface FollowUpsDeps {
+  readonly table: MemberTable;
+  nowMs(): number;
+  /** A clock that stands still while this member is stalled. Undefined: it has just come back, and has not read its socket yet. */
+  awakeMs(): number | undefined;
+  after(ms: number, task: () => void): void;
+  look(member: Member): void;
+  ping(member: Member): void;
+  pingByStream(member: Member): void;
+  askOthers(member: Member): void;
+  /** A held suspicion ran out: this member and its thirds got no answer. */
+  onDead(member: Member): void;
+}
+
+/** An unreachable member is asked again this often; in large pools less, so that a sick host is not buried in questions. */
+const RELOOK_MS = 1_000;
+const RELOOK_MS_PER_MEMBER = 2;
+/** For members that never answered this one, in a sparse table. A member that returns announces itself. */
+const RELOOK_MAX_MS = 600_000;
+/** A suspicion is held this long for each tenfold of SMALL_POOL_MAX: 1.2 s with 1,000 members, 3.2 s with 10,000. */
+const HOLD_MS_PER_DECADE = 2_000;
+/** A member that refuted its death so recently is flapping, and its next suspicion is held longer. */
+const FLAP_MS = 300_000;
+const FLAP_FACTOR = 4;
+/** If thirds have not answered by then, the fault is this member's own. */
+const THIRDS_MAX_MS = 2_500;
+const ASK_AGAIN_MS = 550;
+const THIRDS_TRIES = 4;
+/** Bounds the looks that rumours cause to 512 a second. */
+const LOOKS_AT_ONCE = 64;
+const LOOKS_EVERY_MS = 125;
+
+export class FollowUps {
+  readonly #deps: FollowUpsDeps;
+  readonly #held = new Set<Member>();
+  /** Identifies the newest schedule of each member. */
+  readonly #schedules = new WeakMap<Member, object>();
+  readonly #rumoured = new Set<Member>();
+  #looks = 0;
+
+  constructor(deps: FollowUpsDeps) {
+    this.#deps = deps;
+  }
+
+  /** After a look without an answer: asks until the member answers. */
+  lookAgain(member: Member): void {
+    const { table, after } = this.#deps;
+    const steadyMs = (): number => Math.max(RELOOK_MS, RELOOK_MS_PER_MEMBER * table.size);
+    const schedule = {};
+    this.#schedules.set(member, schedule);
+    const askAfter = (pauseMs: number): void =>
+      after(pauseMs, () => {
+        if (!member.isUnreachable || !table.has(member)) return;
+        if (this.#schedules.get(member) !== schedule) return;
+        this.#askAgain(member);
+        const maxMs = table.isSparse && !member.wasHeard ? RELOOK_MAX_MS : steadyMs();
+        askAfter(Math.min(2 * pauseMs, maxMs));
+      });
+    askAfter(member.isGivenUp ? steadyMs() : RELOOK_MS);
+    if (table.isLarge) this.#confirm(member, THIRDS_TRIES);
+  }
+
+  /** The member gave a sign of life: asks it now, if it is unreachable. At most once a second. */
+  recheck(member: Member): void {
+    const nowMs = this.#deps.nowMs();
+    if (!member.isUnreachable || nowMs - member.probedMs < RELOOK_MS) return;
+    member.probedMs = nowMs;
+    this.#deps.ping(member);
+    this.#deps.pingByStream(member);
+  }
+
+  /** Checks a rumour of a large pool, now or as soon as the bound on looks allows. */
+  check(member: Member): void {
+    if (this.#looks >= LOOKS_AT_ONCE) {
+      this.#rumoured.add(member);
+      return;
+    }
+    if (this.#looks++ === 0) this.#deps.after(LOOKS_EVERY_MS, () => this.#checkWaiting());
+    if (member.isUnreachable) this.#confirm(member, THIRDS_TRIES);
+    else this.#deps.look(member);
+  }
+
+  /** Holds a suspicion of a member that is known as alive. Any answer ends it. */
+  hold(member: Member): void {
+    const { table, nowMs, awakeMs, after, ping, askOthers, onDead } = this.#deps;
+    if (member.known?.status !== "alive" || this.#held.has(member)) return;
+    this.#held.add(member);
+    member.forgetThirds();
+    const sinceMs = nowMs();
+    const factor = sinceMs - member.returnedMs < FLAP_MS ? FLAP_FACTOR : 1;
+    const holdMs = factor * HOLD_MS_PER_DECADE * Math.log10(table.size / SMALL_POOL_MAX);
+    let firstAwakeMs: number | undefined;
+    const step = (): void => {
+      const atMs = awakeMs();
+      firstAwakeMs ??= atMs;
+      const heldMs = atMs === undefined ? Number.NaN : atMs - (firstAwakeMs ?? atMs);
+      const hasAnswered = Math.max(member.heardMs, member.relayedMs) >= sinceMs;
+      const isOver = hasAnswered || member.known?.status !== "alive" || !table.has(member);
+      const isDead = heldMs >= holdMs && member.isUnreachable && member.isMissedByOthers;
+      if (isOver || isDead || (heldMs >= THIRDS_MAX_MS && !member.isMissedByOthers)) {
+        this.#held.delete(member);
+        if (!isOver && isDead) onDead(member);
+        return;
+      }
+      this.#deps.look(member);
+      ping(member);
+      askOthers(member);
+      after(ASK_AGAIN_MS, step);
+    };
+    step();
+  }
+
+  #askAgain(member: Member): void {
+    const { table, ping, pingByStream, askOthers } = this.#deps;
+    ping(member);
+    pingByStream(member);
+    if (!member.wasHeard && !(table.isLarge && member.isSilent)) askOthers(member);
+    if (table.isLarge) this.hold(member); // It may have died again right after a refutation.
+  }
+
+  #checkWaiting(): void {
+    this.#looks = 0;
+    for (const member of this.#rumoured) {
+      if (this.#looks >= LOOKS_AT_ONCE) return;
+      this.#rumoured.delete(member);
+      if (this.#deps.table.has(member) && member.known?.status !== "alive") this.check(member);
+    }
+  }
+
+  /** A member that never answered this one is lowered only if thirds miss it too (member.ts). */
+  #confirm(member: Member, tries: number): void {
+    if (tries === 0 || !member.isUnreachable || !member.isGivenUp || member.isSilent) return;
+    this.#deps.askOthers(member);
+    this.#deps.after(ASK_AGAIN_MS, () => this.#confirm(member, tries - 1));
+  }
+}

@@ -1,0 +1,217 @@
+// The records that this member keeps of others, and the order in which it talks to them.
+//
+// In a small pool it keeps a record of every member. In a large pool it talks to a fixed number of contacts, so its memory, its packets and
+// the kernel's neighbour table do not grow with the pool (record 85). It then keeps records only of contacts, senders and subjects of rumours.
+import type { Random } from "../base/clock.ts";
+import { Member } from "./member.ts";
+import { placeOf } from "./place.ts";
+import { type MemberAddress, Roster } from "./roster.ts";
+
+/** Other members. */
+export const SMALL_POOL_MAX = 256;
+/** Distances of the far contacts in the ring, as shares of it. All members use the same, so each is the contact of equally many. */
+const FAR_SHARES = Array.from({ length: 32 }, (_, i) => placeOf(`contact ${i}`) / 2 ** 32);
+/** On each side. They are greeted, so that they can be accused when the neighbours in between die with them. */
+const NEAR_CONTACTS = 4;
+const NEAR_STEPS_MAX = 64;
+const IDLE_SWEEPS_MAX = 8;
+
+export interface TableConfig {
+  readonly name: string;
+  /** Keeps a record of every member in a large pool too, and greets each. A config server needs that. */
+  readonly tracksAll?: boolean;
+}
+
+export class MemberTable {
+  readonly self: string;
+  readonly #tracksAll: boolean;
+  readonly #members = new Map<string, Member>();
+  readonly #random: Random;
+  #roster = Roster.of([]);
+  /** Index of the member after this one. */
+  #firstAt = 0;
+  /** All, in the order they are probed; shuffled anew after each round (SWIM 4.3: bounds the time to first detection). Empty if sparse. */
+  #ring: Member[] = [];
+  #ringAt = 0;
+  #sampleAt = 0;
+  /** With the unreachable members between them. */
+  #near: readonly Member[] = [];
+  readonly #ungreeted = new Set<Member>();
+  /** Without this member itself. */
+  size = 0;
+  /** Rounds of probes that ended. */
+  round = 0;
+
+  constructor({ name, tracksAll = false }: TableConfig, random: Random) {
+    this.self = name;
+    this.#tracksAll = tracksAll;
+    this.#random = random;
+  }
+
+  get isLarge(): boolean {
+    return this.size > SMALL_POOL_MAX;
+  }
+
+  get isSparse(): boolean {
+    return this.isLarge && !this.#tracksAll;
+  }
+
+  /** Makes a record if there is none. Undefined: the server names no such other member. */
+  get(name: string): Member | undefined {
+    const member = this.#members.get(name);
+    const listed = member ?? (name === this.self ? undefined : this.#roster.get(name));
+    return listed && this.#track(listed);
+  }
+
+  /** Makes no record. */
+  peek(name: string): Member | undefined {
+    return this.#members.get(name);
+  }
+
+  /** False after its removal, also if another member has its name by now. */
+  has(member: Member): boolean {
+    return this.#members.get(member.name) === member;
+  }
+
+  /** Those with a record. */
+  all(): Iterable<Member> {
+    return this.#members.values();
+  }
+
+  /** Takes the server's list. Returns the records of members that are gone or were replaced. */
+  replace(roster: Roster): Member[] {
+    const hasSelf = roster.get(this.self) === undefined ? 0 : 1;
+    this.#roster = roster;
+    this.size = roster.size - hasSelf;
+    this.#firstAt = roster.indexOf(this.self) + hasSelf;
+    const gone: Member[] = [];
+    for (const member of this.#members.values()) {
+      const listed = roster.get(member.name);
+      if (listed !== undefined && isSameGeneration(member, listed)) member.moveTo(listed);
+      else gone.push(member);
+    }
+    for (const member of gone) this.#drop(member);
+    this.#ring = [];
+    if (this.isSparse) return gone;
+    for (let step = 0; step < this.size; step++) {
+      const member = this.#at(step);
+      if (this.isLarge) this.#greetOnce(member);
+    }
+    if (this.isLarge) this.round ||= 1; // The greetings are its first round.
+    this.#shuffle();
+    return gone;
+  }
+
+  /** Of a sparse table: chooses the near contacts again. True: they changed. */
+  findNear(): boolean {
+    const near: Member[] = [];
+    for (const isAfter of [true, false]) {
+      for (let step = 0, found = 0; step < NEAR_STEPS_MAX && found < NEAR_CONTACTS; step++) {
+        const member = this.#at(isAfter ? step : this.size - 1 - step);
+        near.push(member);
+        if (member.isUnreachable || member.isGivenUp) continue;
+        found++;
+        this.#greetOnce(member);
+      }
+    }
+    const before = this.#near;
+    this.#near = near;
+    return near.length !== before.length || near.some((member, i) => member !== before[i]);
+  }
+
+  isNear(member: Member): boolean {
+    return this.#near.includes(member);
+  }
+
+  /** Members to be probed before any other. A server takes more at once, so that it has asked all after 1,000 turns. */
+  takeUngreeted(): Member[] {
+    const countMax = this.#tracksAll ? this.size / 1_000 : 1;
+    const taken: Member[] = [];
+    for (const member of this.#ungreeted) {
+      this.#ungreeted.delete(member);
+      if (taken.push(member) >= countMax) break;
+    }
+    return taken;
+  }
+
+  /** The next to be probed; undefined: none is reachable. Unreachable members have a schedule of their own. */
+  next(): Member | undefined {
+    const count = this.isSparse ? FAR_SHARES.length : this.#ring.length;
+    for (let tries = 0; tries <= count; tries++) {
+      if (this.#ringAt >= count) {
+        this.#shuffle();
+        this.round++;
+      }
+      const member = this.isSparse ? this.#far(this.#ringAt++) : this.#ring[this.#ringAt++];
+      if (member !== undefined && !member.isUnreachable) return member;
+    }
+    return undefined;
+  }
+
+  /** Up to `count` members that `suit`: at random, or far contacts in turn. */
+  sample(count: number, suits: (member: Member) => boolean): Member[] {
+    const found: Member[] = [];
+    this.#sampleAt ||= 1 + Math.floor(this.#random.unit() * FAR_SHARES.length);
+    // A few tries suffice in a healthy pool, and in a sick one no member suits.
+    for (let tries = 0; tries < count * 8 && found.length < count; tries++) {
+      const member = this.isSparse
+        ? this.#far(this.#sampleAt++)
+        : this.#ring[Math.floor(this.#random.unit() * this.#ring.length)];
+      if (member !== undefined && suits(member) && !found.includes(member)) found.push(member);
+    }
+    return found;
+  }
+
+  /** To be called every few minutes. A sparse table drops records that hold no bad news and were not used for long. */
+  sweep(): void {
+    if (!this.isSparse) return;
+    for (const member of this.#members.values()) {
+      const isPlain = !member.isDown && (member.known?.status ?? "alive") === "alive";
+      if (++member.idleSweeps > IDLE_SWEEPS_MAX && isPlain && !this.isNear(member))
+        this.#drop(member);
+    }
+  }
+
+  #greetOnce(member: Member): void {
+    const wasProbed = member.probedMs > Number.NEGATIVE_INFINITY;
+    if (!wasProbed && !member.wasHeard) this.#ungreeted.add(member);
+  }
+
+  #far(turn: number): Member {
+    return this.#at(Math.floor((FAR_SHARES[turn % FAR_SHARES.length] ?? 0) * this.size));
+  }
+
+  /** `step`: from 0, the member after this one, to `size` - 1, the one before. */
+  #at(step: number): Member {
+    const { entries } = this.#roster;
+    return this.#track(entries[(this.#firstAt + step) % entries.length] as MemberAddress);
+  }
+
+  #track(listed: MemberAddress): Member {
+    let member = this.#members.get(listed.name);
+    if (member === undefined) {
+      member = new Member(listed);
+      this.#members.set(listed.name, member);
+    }
+    member.idleSweeps = 0;
+    return member;
+  }
+
+  #drop(member: Member): void {
+    this.#members.delete(member.name);
+    this.#ungreeted.delete(member);
+  }
+
+  #shuffle(): void {
+    const ring = this.isSparse ? [] : [...this.#members.values()];
+    for (let i = ring.length - 1; i > 0; i--) {
+      const j = Math.floor(this.#random.unit() * (i + 1));
+      [ring[i], ring[j]] = [ring[j] as Member, ring[i] as Member];
+    }
+    this.#ring = ring;
+    this.#ringAt = 0;
+  }
+}
+
+const isSameGeneration = ({ generation: one }: Member, { generation }: MemberAddress): boolean =>
+  one === undefined || generation === undefined || one === generation;

@@ -1,0 +1,180 @@
+// Pools of more than SMALL_POOL_MAX members, up to 10,000, on virtual time. Every member runs the code that agents run; only sealing is
+// left out, and its bytes are counted.
+import { expect, test } from "bun:test";
+import { writeLetter } from "../../agent/membership/codec.ts";
+import { type PoolConfig, type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";
+
+const isFull = process.env["IRONMESH_TIER"] === "full";
+const SEED = Number(process.env["SEED"] ?? 1);
+
+/** After the greetings of the start have ended. */
+function poolOf(members: number, more: Partial<PoolConfig> = {}): SimulatedPool {
+  const config = { members, seed: SEED, loss: 0.02, delayMaxMs: 5, isUnsealed: true };
+  const pool = new SimulatedPool({ ...config, ...more });
+  pool.clock.pass(12_000);
+  return pool;
+}
+
+/** Per member and second. */
+function costOf(pool: SimulatedPool, ms: number, everySecond = (): void => {}) {
+  const [bytes, packets] = [pool.bytes, pool.datagrams + pool.heartbeats];
+  for (let passed = 0; passed < ms; passed += 1_000) {
+    everySecond();
+    pool.clock.pass(1_000);
+  }
+  const share = 1_000 / ms / pool.nodes.length;
+  return {
+    bytes: (pool.bytes - bytes) * share,
+    packets: (pool.datagrams + pool.heartbeats - packets) * share,
+  };
+}
+
+/** Milliseconds until all `observers` have taken all victims out of traffic. */
+function kill(
+  pool: SimulatedPool,
+  victims: readonly SimulatedNode[],
+  observers = pool.nodes,
+): number {
+  for (const victim of victims) victim.crash();
+  const knows = ({ isUp, lowered }: SimulatedNode): boolean =>
+    !isUp || victims.every(({ name }) => lowered.has(name));
+  return pool.msUntil(() => observers.every(knows), 30_000);
+}
+
+/** Members that follow each other in the ring. */
+const inRing = (pool: SimulatedPool, from: number, count: number): SimulatedNode[] =>
+  pool.roster.entries.slice(from, from + count).map((entry) => pool.nodeAt(entry));
+
+/** Starves 1 % of the members, then kills one member, then one with both of its watchers. */
+function underStress(members: number) {
+  const pool = poolOf(members);
+  const rest = costOf(pool, 10_000);
+  const starved = new Set(pool.nodes.filter((_, i) => i % 100 === 0));
+  for (const node of starved) node.starve(2_500, 300);
+  const mistakes: string[] = [];
+  for (const node of pool.nodes)
+    node.onChange = (view) => {
+      const subject = pool.nodeAt(view);
+      if (subject.isUp && !starved.has(subject) && (view.isDown || view.status !== "alive"))
+        mistakes.push(`${node.name}: ${view.name} is ${view.status}, down: ${view.isDown}`);
+    };
+  const stressed = costOf(pool, 20_000);
+  const records = Math.max(...pool.nodes.map(({ views }) => views.length));
+  const healthy = pool.nodes.filter((node) => !starved.has(node));
+  const bytes = pool.bytes;
+  const deathMs = kill(pool, inRing(pool, 10, 1), healthy);
+  const deathBytes = (pool.bytes - bytes) / members - (stressed.bytes * deathMs) / 1_000;
+  const tripleMs = kill(pool, inRing(pool, 100, 3), healthy);
+  return { rest, stressed, records, deathMs, deathBytes, tripleMs, mistakes };
+}
+
+if (isFull)
+  test("of 10,000 members with 1 % starved and 2 % loss, all know a death within 8 s, none accuses a healthy one, and bytes do not grow", () => {
+    const [six, small, large] = [
+      costOf(poolOf(6), 300_000),
+      underStress(2_500),
+      underStress(10_000),
+    ];
+    console.log(JSON.stringify({ six, 2500: small, 10000: large }));
+    expect([...small.mistakes, ...large.mistakes]).toEqual([]);
+    expect(large.deathMs).toBeLessThanOrEqual(8_000);
+    expect(large.tripleMs).toBeLessThanOrEqual(8_000);
+    expect(large.rest.bytes).toBeLessThan(1.1 * six.bytes);
+    expect(large.rest.packets).toBeLessThan(1.1 * six.packets);
+    expect(large.stressed.bytes).toBeLessThan(1.1 * small.stressed.bytes);
+    expect(large.deathBytes).toBeLessThan(1.1 * small.deathBytes);
+    expect(large.records).toBeLessThan(100);
+  }, 1_800_000);
+
+test("in a large pool only callers check a death, a later caller checks it then, and all see the return", () => {
+  const callers = new Set(["vm-1", "vm-2"]);
+  const pool = poolOf(260, { calls: ({ name }) => callers.has(name) });
+  const victim = pool.nodes[0] as SimulatedNode;
+  expect(kill(pool, [victim], pool.nodes.slice(1, 3))).toBeLessThan(4_000);
+  const late = pool.nodes.find(({ isUp, lowered }) => isUp && lowered.size === 0) as SimulatedNode;
+  expect(late.views.find(({ name }) => name === victim.name)?.status).toBe("dead");
+  expect(pool.nodes.filter(({ lowered }) => lowered.size > 0).length).toBeLessThan(80);
+  callers.add(late.name);
+  late.swim?.callsChanged();
+  expect(pool.msUntil(() => late.lowered.size === 1, 3_000)).toBeLessThan(3_000);
+  victim.start();
+  expect(pool.msUntil(() => pool.disagreement() === undefined, 5_000)).toBeLessThan(3_000);
+});
+
+test("a host that takes over a dead host's name starts clean", () => {
+  const pool = new SimulatedPool({ members: 6, seed: SEED, loss: 0, delayMaxMs: 2 });
+  const victim = pool.nodes[0] as SimulatedNode;
+  const listAs = (generation: string): void =>
+    pool.list(pool.roster.changed([{ ...victim.address, generation }], []));
+  listAs("1");
+  pool.clock.pass(5_000);
+  expect(kill(pool, [victim])).toBeLessThan(2_000);
+  listAs("2");
+  expect(pool.nodes.flatMap(({ lowered }) => [...lowered.keys()])).toEqual([]);
+  expect(pool.nodes[1]?.views.find(({ name }) => name === victim.name)?.status).toBe("unheard");
+});
+
+if (isFull) {
+  test("a join and a removal each second do not speed up a large pool", () => {
+    const pool = poolOf(1_000);
+    const rest = costOf(pool, 10_000);
+    let turn = 0;
+    const churned = costOf(pool, 20_000, () => {
+      const [back, gone] = [pool.nodes[turn], pool.nodes[++turn]] as [SimulatedNode, SimulatedNode];
+      pool.list(pool.roster.changed([back.address], [gone.name]));
+      gone.crash();
+      if (!back.isUp) back.start();
+    });
+    expect(churned.packets).toBeLessThan(1.2 * rest.packets);
+    expect(pool.nodes.flatMap(({ lowered }) => [...lowered.keys()])).toEqual([]);
+  }, 300_000);
+
+  test("after a fifth of a large pool dies at once, callers know their dead within 8 s", () => {
+    const numberOf = (name: string): number => Number(name.slice(3));
+    const calls = (from: SimulatedNode, to: string) =>
+      numberOf(from.name) % 25 === numberOf(to) % 25;
+    const pool = poolOf(500, { calls });
+    const victims = pool.nodes.slice(0, 100);
+    for (const victim of victims) victim.crash();
+    const knows = (node: SimulatedNode): boolean =>
+      victims.every(({ name }) => !calls(node, name) || node.lowered.has(name));
+    const living = pool.nodes.slice(100);
+    expect(pool.msUntil(() => living.every(knows), 30_000)).toBeLessThanOrEqual(8_000);
+    const lowered = living.flatMap((node) => [...node.lowered.keys()]);
+    expect(lowered.filter((name) => numberOf(name) >= 100)).toEqual([]);
+  }, 300_000);
+
+  test("a hostile member that calls all others dead lowers none, also none behind a firewall", () => {
+    const pool = poolOf(260, { loss: 0, calls: ({ name }) => name === "vm-1" });
+    const [hostile, caller, walled] = pool.nodes as [SimulatedNode, SimulatedNode, SimulatedNode];
+    caller.crash();
+    pool.cuts.add(`${caller.name}>${walled.name}`).add(`${walled.name}>${caller.name}`);
+    caller.start();
+    pool.clock.pass(3_000);
+    const by = hostile.name;
+    const claims = pool.nodes.map(
+      ({ name }) => ({ name, status: "dead", incarnation: 7, by }) as const,
+    );
+    caller.swim?.answer(writeLetter({ message: { is: "exchange", from: by }, claims }));
+    for (let step = 0; step < 100; step++) {
+      pool.clock.pass(100);
+      expect([...caller.lowered.keys()]).toEqual([]);
+    }
+    expect(pool.msUntil(() => pool.disagreement() === undefined, 30_000)).toBeLessThan(30_000);
+  }, 300_000);
+
+  test("a member of a large pool that stalls for 6 s again and again is called dead once", () => {
+    const pool = poolOf(2_500, { calls: () => false });
+    const [flapper, observer] = pool.nodes as [SimulatedNode, SimulatedNode];
+    const deaths = new Set<number>();
+    observer.onChange = ({ status, incarnation }) => status === "dead" && deaths.add(incarnation);
+    for (let round = 0; round < 3; round++) {
+      flapper.freeze();
+      pool.clock.pass(6_000);
+      flapper.thaw();
+      pool.clock.pass(1_500);
+    }
+    expect([...deaths]).toEqual([0]);
+    expect(pool.disagreement()).toBeUndefined();
+  }, 300_000);
+}
