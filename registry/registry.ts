@@ -43,6 +43,7 @@ import type { ManifestSigner } from "./push/batch-signer.ts";
 import { EdgeHistory } from "./push/edge-history.ts";
 import { HostAddresses } from "./push/host-addresses.ts";
 import { Hub } from "./push/hub.ts";
+import { JoinBatches } from "./push/join-batches.ts";
 import { Mesh } from "./push/mesh.ts";
 import { NO_FACTS } from "./push/mesh-facts.ts";
 import { RolloutKeeper } from "./push/rollout-keeper.ts";
@@ -220,6 +221,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       ...{ store, mesh, hub, edges, issuer, clock, log, limits },
       ...adoption,
       ...{ secrets, orders, people, logins },
+      joins: new JoinBatches({ ...deps, commit: (uses) => mesh.join(...uses) }),
       version: process.env["IRONMESH_VERSION"] ?? "0.0.0-dev",
       servers: () => presence.urls,
       isReady: () => presence.isReady,

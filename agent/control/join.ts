@@ -4,10 +4,13 @@
 import { rm } from "node:fs/promises";
 import { hostname } from "node:os";
 import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
 import type { ConnectionOptions, DetailedPeerCertificate } from "node:tls";
 import { isNamePattern, matchesPattern, parseJoinToken } from "../api/join-token.ts";
 import type { JoinRequest, JoinResponse, JoinToken } from "../api/session.ts";
 import { hostIdentity, parseSpiffeId } from "../api/spiffe.ts";
+import { Backoff } from "../base/backoff.ts";
+import { SeededRandom } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import { err, ok, type Result } from "../base/result.ts";
 import { sha256OfCertificate } from "../pki/pem.ts";
@@ -38,6 +41,8 @@ export interface JoinRefusal {
   readonly message: string;
   /** What to do. */
   readonly next: string;
+  /** Present: the server is there but busy. The least time to wait before the next try. */
+  readonly retryAfterMs?: number;
 }
 
 export interface JoinDeps {
@@ -55,6 +60,10 @@ export interface NameChoice {
 
 const NEW_TOKEN = "ask an operator for a new token: meshctl token create --host HOST";
 const PEEK_TIMEOUT_MS = 5_000;
+/** An autoscaler starts hundreds of hosts at once, so a busy server is tried again. */
+const BUSY_TRIES = 6;
+const BUSY_BACKOFF = { baseMs: 1_000, maxMs: 16_000 };
+const BUSY_WAIT_MAX_MS = 60_000;
 const CHAIN_CERTIFICATES_MAX = 10;
 /** As much as a host's own identity takes. */
 const TRIAL_BYTES = 8_192;
@@ -143,16 +152,37 @@ async function joinByAny(
   stateDir: string,
   deps: JoinDeps,
 ): Promise<Result<HostState, JoinRefusal>> {
-  const unreachable: string[] = [];
+  const [seed = 0] = crypto.getRandomValues(new Int32Array(1));
+  const backoff = new Backoff(BUSY_BACKOFF, new SeededRandom(seed));
+  for (let tries = 1; ; tries++) {
+    const joined = await joinByEach(token, stateDir, deps);
+    if (joined.ok || tries === BUSY_TRIES) return joined;
+    const { retryAfterMs = Number.POSITIVE_INFINITY, message: reason } = joined.error;
+    if (retryAfterMs > BUSY_WAIT_MAX_MS) return joined;
+    const afterMs = Math.round(retryAfterMs + backoff.nextMs());
+    deps.log.warn("the config server is busy; trying again", { reason, afterMs });
+    await sleep(afterMs);
+  }
+}
+
+async function joinByEach(
+  token: JoinToken,
+  stateDir: string,
+  deps: JoinDeps,
+): Promise<Result<HostState, JoinRefusal>> {
+  const reasons: string[] = [];
+  const waits: number[] = [];
   for (const server of token.servers) {
     const joined = await joinBy(server, token, stateDir, deps);
     if (joined.ok || joined.error.code !== "unreachable") return joined;
-    unreachable.push(`${server}: ${joined.error.message}`);
+    reasons.push(`${server}: ${joined.error.message}`);
+    if (joined.error.retryAfterMs !== undefined) waits.push(joined.error.retryAfterMs);
   }
   return err({
     code: "unreachable",
-    message: `no config server of the token answers (${unreachable.join("; ")})`,
+    message: `no config server of the token answers (${reasons.join("; ")})`,
     next: "check that the server runs and that this host may reach it; then join again with the same token",
+    ...(waits.length === 0 ? {} : { retryAfterMs: Math.min(...waits) }),
   });
 }
 
@@ -163,7 +193,7 @@ async function joinBy(
   deps: JoinDeps,
 ): Promise<Result<HostState, JoinRefusal>> {
   const seen = await peek(new URL(server));
-  if (!seen.ok) return err({ code: "unreachable", message: seen.error, next: "" });
+  if (!seen.ok) return seen;
   const anchor = findAnchor(seen.value, token, server);
   if (!anchor.ok) return anchor;
   const wrong = refuseClock(seen.value, server, deps.wallMs());
@@ -212,7 +242,7 @@ interface Seen {
 }
 
 /** Looks at who answers. Unverified on purpose: nothing is sent on this connection, and nothing it shows is believed. */
-async function peek(url: URL): Promise<Result<Seen, string>> {
+async function peek(url: URL): Promise<Result<Seen, JoinRefusal>> {
   const { connect } = await import("node:tls");
   const host = url.hostname.replace(/^\[|\]$/g, "");
   const options: ConnectionOptions = {
@@ -227,20 +257,30 @@ async function peek(url: URL): Promise<Result<Seen, string>> {
       const validMs = [Date.parse(leaf.valid_from), Date.parse(leaf.valid_to)] as const;
       finish(ok({ chain: chainOf(leaf), identity: uriIn(leaf.subjectaltname ?? ""), validMs }));
     });
+    let isConnected = false;
+    // A server that accepts a connection and then stalls or cuts it is overloaded, or throttles this address.
+    const fail = (message: string): void => finish(err(unreachable(message, isConnected)));
     const deadline = setTimeout(
-      () => finish(err(`no answer within ${PEEK_TIMEOUT_MS} ms`)),
+      () => fail(`no answer within ${PEEK_TIMEOUT_MS} ms`),
       PEEK_TIMEOUT_MS,
     );
-    const finish = (result: Result<Seen, string>): void => {
+    const finish = (result: Result<Seen, JoinRefusal>): void => {
       clearTimeout(deadline);
       socket.destroy();
       resolve(result);
     };
-    socket.on("error", (error: NodeJS.ErrnoException) =>
-      finish(err(error.message || error.code || "failed")),
+    socket.on("connect", () => {
+      isConnected = true;
+    });
+    socket.on("error", ({ message, code }: NodeJS.ErrnoException) =>
+      finish(err(unreachable(message || code || "failed", code === "ECONNRESET"))),
     );
-    socket.on("close", () => finish(err("the connection closed before TLS was up")));
+    socket.on("close", () => fail("the connection closed before TLS was up"));
   });
+}
+
+function unreachable(message: string, isBusy: boolean, retryAfterMs = 0): JoinRefusal {
+  return { code: "unreachable", message, next: "", ...(isBusy ? { retryAfterMs } : {}) };
 }
 
 function chainOf(leaf: DetailedPeerCertificate): string[] {
@@ -298,7 +338,8 @@ function refuseClock(
 }
 
 function refusalOf(failure: RequestFailure): JoinRefusal {
-  if (failure.is !== "refused") return { code: "unreachable", message: failure.reason, next: "" };
+  if (failure.is === "too_soon") return unreachable(failure.reason, true, failure.retryAfterMs);
+  if (failure.is === "unreachable") return unreachable(failure.reason, failure.isBusy === true);
   const message = `the config server refuses (${failure.code}): ${failure.message}`;
   const code =
     failure.code === "name_taken" || failure.code === "group_full" ? failure.code : "refused";

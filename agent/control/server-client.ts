@@ -17,8 +17,8 @@ export type RequestFailure =
     }
   /** The server answered 429: not before that time. */
   | { readonly is: "too_soon"; readonly reason: string; readonly retryAfterMs: number }
-  /** No answer that counts: connect, TLS, timeout, or not of the form agreed on. */
-  | { readonly is: "unreachable"; readonly reason: string };
+  /** No answer that counts: connect, TLS, timeout, or not of the form agreed on. `isBusy`: it was a timeout. */
+  | { readonly is: "unreachable"; readonly reason: string; readonly isBusy?: true };
 
 export interface ServerClient {
   post(path: string, body: unknown): Promise<Result<unknown, RequestFailure>>;
@@ -64,7 +64,8 @@ export async function postJson(
   const { request } = await import("node:https"); // Renewals are rare: an agent's start does not pay for it.
   const text = JSON.stringify(body);
   return new Promise((resolve) => {
-    const fail = (reason: string): void => resolve(err({ is: "unreachable", reason }));
+    const fail = (reason: string, isBusy = false): void =>
+      resolve(err({ is: "unreachable", reason, ...(isBusy ? { isBusy } : {}) }));
     const sent = request(
       url,
       {
@@ -94,8 +95,8 @@ export async function postJson(
       },
     );
     const deadline = setTimeout(() => {
+      fail(`no answer within ${REQUEST_TIMEOUT_MS} ms`, true);
       sent.destroy();
-      fail(`no answer within ${REQUEST_TIMEOUT_MS} ms`);
     }, REQUEST_TIMEOUT_MS);
     sent.on("close", () => clearTimeout(deadline));
     sent.on("error", (error: NodeJS.ErrnoException) =>

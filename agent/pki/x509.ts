@@ -1,9 +1,10 @@
 // The mesh's certificates are made here: root, intermediate, and X.509-SVIDs (SPIFFE X509-SVID.md) for CSRs whose keys never
 // leave their host. ECDSA P-256 throughout. Time is an argument. verify-chain.ts is the other half: what is believed.
-import { randomBytes } from "node:crypto";
+import { createPrivateKey, type KeyObject, randomBytes } from "node:crypto";
 import type * as X509 from "@peculiar/x509";
 import { parseSpiffeId } from "../api/spiffe.ts";
 import { err, ok, type Result } from "../base/result.ts";
+import { readOwnCsr, uriExtension, writeLeaf } from "./leaf-der.ts";
 import { readPem, writePem } from "./pem.ts";
 import { x509 } from "./x509-package.ts";
 
@@ -67,7 +68,7 @@ export async function createIntermediate(
     extensions: [
       ...authorityExtensions(request.trustDomain, 0),
       await x509.SubjectKeyIdentifierExtension.create(keys.publicKey),
-      await x509.AuthorityKeyIdentifierExtension.create(issuer.certificate.publicKey),
+      issuer.keyIdentifier,
     ],
   });
   return {
@@ -100,38 +101,44 @@ export async function issueCertificate(
   request: LeafRequest,
 ): Promise<string> {
   const issuer = await openAuthority(authority);
-  const publicKey = new x509.PublicKey(new Uint8Array(request.publicKey));
-  const uses = [
-    ...((request.isServer ?? true) ? [x509.ExtendedKeyUsage.serverAuth] : []),
-    ...((request.isClient ?? true) ? [x509.ExtendedKeyUsage.clientAuth] : []),
+  const { identity, dns = [], ips = [], isServer = true, isClient = true } = request;
+  const others = [
+    ...dns.map((value) => ({ type: "dns" as const, value })),
+    ...ips.map((value) => ({ type: "ip" as const, value })),
   ];
-  const certificate = await x509.X509CertificateGenerator.create({
-    serialNumber: request.serial ?? makeSerial(),
-    subject: [{ O: ["Ironmesh"] }],
-    issuer: issuer.certificate.subjectName.toJSON(),
-    ...validity(
-      request.nowMs,
-      request.lifetimeMs,
-      issuer.certificate.notAfter.getTime(),
-      request.backdateMs,
-    ),
-    publicKey,
-    signingKey: issuer.key,
-    signingAlgorithm: P256,
-    extensions: [
+  const names =
+    others.length === 0
+      ? uriExtension(identity)
+      : derOf(
+          new x509.SubjectAlternativeNameExtension([{ type: "url", value: identity }, ...others]),
+        );
+  const endMs = issuer.certificate.notAfter.getTime();
+  const parts = {
+    serial: request.serial ?? makeSerial(),
+    issuer: issuer.name,
+    ...validity(request.nowMs, request.lifetimeMs, endMs, request.backdateMs),
+    publicKey: request.publicKey,
+    extensions: [...leafExtensions(isServer, isClient), names],
+    authorityKeyIdentifier: derOf(issuer.keyIdentifier),
+  };
+  return writePem(writeLeaf(parts, issuer.leafKey), "CERTIFICATE");
+}
+
+const derOf = ({ rawData }: X509.Extension): Uint8Array => new Uint8Array(rawData);
+const extensionsByUse = new Map<string, readonly Uint8Array[]>();
+
+function leafExtensions(isServer: boolean, isClient: boolean): readonly Uint8Array[] {
+  const { serverAuth, clientAuth } = x509.ExtendedKeyUsage;
+  const uses = [...(isServer ? [serverAuth] : []), ...(isClient ? [clientAuth] : [])];
+  const extensions =
+    extensionsByUse.get(uses.join()) ??
+    [
       new x509.BasicConstraintsExtension(false, undefined, true),
       new x509.KeyUsagesExtension(x509.KeyUsageFlags.digitalSignature, true),
       new x509.ExtendedKeyUsageExtension(uses),
-      new x509.SubjectAlternativeNameExtension([
-        { type: "url", value: request.identity },
-        ...(request.dns ?? []).map((value) => ({ type: "dns" as const, value })),
-        ...(request.ips ?? []).map((value) => ({ type: "ip" as const, value })),
-      ]),
-      await x509.SubjectKeyIdentifierExtension.create(publicKey),
-      await x509.AuthorityKeyIdentifierExtension.create(issuer.certificate.publicKey),
-    ],
-  });
-  return writePem(certificate.rawData, "CERTIFICATE");
+    ].map(derOf);
+  extensionsByUse.set(uses.join(), extensions);
+  return extensions;
 }
 
 export interface CreatedCsr {
@@ -172,6 +179,9 @@ export async function readCsr(csrPem: string): Promise<Result<Csr, CsrRefusal>> 
   const der = readPem(csrPem, "CERTIFICATE REQUEST");
   if (der === undefined) return err("csr_malformed");
   try {
+    const own = readOwnCsr(der);
+    if (own !== undefined && parseSpiffeId(own.uri).ok)
+      return ok({ identity: own.uri, publicKey: new Uint8Array(own.publicKey) });
     const csr = new x509.Pkcs10CertificateRequest(der);
     const algorithm = csr.publicKey.algorithm as { name: string; namedCurve?: string };
     if (algorithm.name !== "ECDSA" || algorithm.namedCurve !== "P-256") return err("csr_wrong_key");
@@ -197,15 +207,34 @@ export function onlySpiffeId(extensions: readonly X509.Extension[]): string | un
   return uri;
 }
 
-async function openAuthority(
-  authority: Authority,
-): Promise<{ certificate: X509.X509Certificate; key: CryptoKey }> {
+interface OpenAuthority {
+  readonly certificate: X509.X509Certificate;
+  readonly key: CryptoKey;
+  /** The same key, for writeLeaf(). */
+  readonly leafKey: KeyObject;
+  /** DER of its subject. */
+  readonly name: Uint8Array;
+  readonly keyIdentifier: X509.Extension;
+}
+
+/** Parsing an authority costs more than a signature. */
+const opened = new WeakMap<Authority, OpenAuthority>();
+
+async function openAuthority(authority: Authority): Promise<OpenAuthority> {
+  const known = opened.get(authority);
+  if (known !== undefined) return known;
   const der = readPem(authority.keyPem, "PRIVATE KEY");
   if (der === undefined) throw new Error("the authority's key is no PKCS#8 PEM");
-  return {
-    certificate: new x509.X509Certificate(authority.certificatePem),
+  const certificate = new x509.X509Certificate(authority.certificatePem);
+  const open = {
+    certificate,
     key: await crypto.subtle.importKey("pkcs8", der, P256, false, ["sign"]),
+    leafKey: createPrivateKey(authority.keyPem),
+    name: new Uint8Array(certificate.subjectName.toArrayBuffer()),
+    keyIdentifier: await x509.AuthorityKeyIdentifierExtension.create(certificate.publicKey),
   };
+  opened.set(authority, open);
+  return open;
 }
 
 const makeKeys = (): Promise<CryptoKeyPair> =>

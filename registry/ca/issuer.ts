@@ -1,6 +1,6 @@
 // The certificate authority: a root that signs intermediates and an intermediate that signs everything else, made at the first
 // start and kept 0600 in the state directory. It gives a host its own identity and what its grant names, and nothing more.
-import { createHmac } from "node:crypto";
+import { createHmac, X509Certificate } from "node:crypto";
 import { hostIdentity, parseSpiffeId, serverIdentity } from "../../agent/api/spiffe.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { sha256OfCertificate } from "../../agent/pki/pem.ts";
@@ -201,9 +201,8 @@ export class Issuer {
       backdateMs: Math.min(BACKDATE_MS, issuedAtMs - beginMs),
       lifetimeMs: this.#leafLifetimeMs,
     });
-    const facts = readCertificate(leaf);
-    if (facts === undefined) throw new Error("a certificate of our own cannot be read");
-    const { notAfterMs } = facts;
+    // The runtime's parser is many times faster than readCertificate().
+    const notAfterMs = Date.parse(new X509Certificate(leaf).validTo);
     return { identity, certificates: [leaf, authority.certificatePem], issuedAtMs, notAfterMs };
   }
 }

@@ -25,6 +25,7 @@ import type { IssueRefusal, Issuer } from "../ca/issuer.ts";
 import { hashOfSecret } from "../ca/secrets.ts";
 import { alsoAt, readyWith, returned } from "../push/host-changes.ts";
 import type { Hub } from "../push/hub.ts";
+import type { JoinBatches } from "../push/join-batches.ts";
 import type { Mesh, Refusal } from "../push/mesh.ts";
 import type { Claimant } from "../push/seats.ts";
 import { type HostRecord, memberSince, type Store } from "../store/store.ts";
@@ -42,6 +43,7 @@ export const CSRS_PER_REQUEST_MAX = 64;
 export interface AgentRoutesDeps extends ReturningLimits, JoinCheckDeps {
   readonly store: Store;
   readonly mesh: Mesh;
+  readonly joins: JoinBatches;
   readonly hub: Hub;
   readonly issuer: Issuer;
   readonly clock: Clock;
@@ -171,13 +173,13 @@ export function agentRoutes(deps: AgentRoutesDeps) {
 }
 
 async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): Promise<Response> {
-  const { mesh, hub, issuer, clock } = deps;
+  const { hub, issuer, clock } = deps;
   const body = await readBody(c, joinBody);
   if (!body.ok) return body.error;
   const { host, secret, csr } = body.value;
   const { remoteAddress } = c.env;
   const secretSha256 = hashOfSecret(secret);
-  const isStored = await deps.store.hasToken(secretSha256);
+  const isStored = (await deps.store.token(secretSha256)) !== undefined;
   const waitMs = deps.limits.join(remoteAddress, isStored ? secretSha256 : "");
   if (waitMs > 0) return tooSoon(c, waitMs, "too many tokens from here were refused");
   const use = {
@@ -190,7 +192,8 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
   // A signature costs a thousand times what a look costs, and strangers may ask for it.
   const good = await checkJoin(use, deps);
   if (!good.ok) return refuseJoin(c, good.error, host);
-  const { group } = good.value;
+  const { token } = good.value;
+  const { group } = good.value.host;
   const aheadMs = (body.value.wallMs ?? use.atMs) - use.atMs;
   if (Math.abs(aheadMs) >= BACKDATE_MS)
     return refuse(c, 403, "wrong_clock", clockText(aheadMs), SET_CLOCK);
@@ -199,7 +202,8 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
     return refuse(c, 409, "host_is_connected", `${host} is a member and answers at ${taken}`, {
       next: `the token was not used. Join here under a name of this machine's own; if it is to replace that one, first run \`meshctl expel ${host}\``,
     });
-  const turnMs = group === undefined ? 0 : deps.limits.groupJoin(group.tokenId);
+  const turnMs =
+    group === undefined ? 0 : deps.limits.groupJoin(group.tokenId, token.group?.hostsMax);
   if (turnMs > 0) return tooSoon(c, turnMs, "too many hosts joined with this token");
   // Before the token is used: a request that cannot be signed must not cost it.
   const memberSinceMs = memberSince(use.atMs);
@@ -210,8 +214,9 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
     group,
   });
   if (!issued.ok) return refuse(c, 403, issued.error, CSR_REFUSALS[issued.error], RETRY_JOIN);
-  const joined = await mesh.join(use); // which decides: others may have used it meanwhile
+  const joined = await deps.joins.add(use, token.createdBy); // which decides: others may have used it meanwhile
   if (!joined.ok) return refuseJoin(c, joined.error, host);
+  if (joined.value.joinedAtMs === use.atMs) deps.limits.admitted(remoteAddress); // not for a repeat
   hub.noteCertificate(host, issued.value.notAfterMs);
   hub.seats.forget(host); // whoever had this name on a copy of the machine has it by right now
   return c.json({

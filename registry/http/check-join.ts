@@ -3,7 +3,7 @@
 import type { Context } from "hono";
 import { readWorkload } from "../../agent/api/resource.ts";
 import type { Log } from "../../agent/base/log.ts";
-import { err, type Result } from "../../agent/base/result.ts";
+import { err, ok, type Result } from "../../agent/base/result.ts";
 import { addressBlocks } from "../../agent/policy/address-block.ts";
 import type { AbsentHosts } from "../push/absent-hosts.ts";
 import {
@@ -31,17 +31,16 @@ export interface JoinCheckDeps {
 const isTemporary = (refusal: JoinRefusal): boolean =>
   refusal === "name_taken" || refusal === "group_full";
 
-/** Returns the host that the use would create. The caller has charged Limits.join(), which this refunds for a good token. */
+/** Returns the token, and the host that the use would create. The caller has charged Limits.join(), which this refunds for a good token. */
 export async function checkJoin(
   use: TokenUse,
   deps: JoinCheckDeps,
-): Promise<Result<HostRecord, JoinRefusal>> {
+): Promise<Result<{ readonly host: HostRecord; readonly token: TokenRecord }, JoinRefusal>> {
   const first = await deps.store.checkToken(use);
   if (!first.ok && first.error === "token_unknown") return first;
-  const { tokens } = await deps.store.access();
-  const token = tokens.find(({ secretSha256 }) => secretSha256 === use.secretSha256);
+  const token = await deps.store.token(use.secretSha256);
   if (token === undefined) return err("token_unknown"); // revoked meanwhile
-  const checked = token.group ? await checkGroupJoin({ use, token, tokens }, first, deps) : first;
+  const checked = token.group ? await checkGroupJoin({ use, token }, first, deps) : first;
   if (checked.ok || isTemporary(checked.error))
     deps.limits.joined(use.observedAddress, use.secretSha256);
   if (!checked.ok && token.group !== undefined && checked.error !== "name_taken")
@@ -51,13 +50,12 @@ export async function checkJoin(
       address: use.observedAddress,
       reason: checked.error,
     });
-  return checked;
+  return checked.ok ? ok({ host: checked.value, token }) : checked;
 }
 
 interface GroupJoin {
   readonly use: TokenUse;
   readonly token: TokenRecord;
-  readonly tokens: readonly TokenRecord[];
 }
 
 async function checkGroupJoin(
@@ -79,7 +77,8 @@ async function checkGroupJoin(
 }
 
 /** An operator means one particular machine by this name: it has an unused token of its own, or a Workload lists it. */
-async function isReserved({ use, tokens }: GroupJoin, store: Store): Promise<boolean> {
+async function isReserved({ use }: GroupJoin, store: Store): Promise<boolean> {
+  const { tokens } = await store.access();
   if (tokens.some((one) => one.host === use.host && isUsable(one, use.atMs))) return true;
   const { resources } = await store.state();
   return resources.some(

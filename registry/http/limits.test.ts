@@ -64,6 +64,22 @@ test("hosts that join with good tokens from one address are not counted, guesses
   expect(limits.join("10.0.0.1")).toBeGreaterThan(0);
 });
 
+test("two waves of 1,000 hosts join from one address at 100 a second; a holder that goes on and on is stopped", () => {
+  const clock = new VirtualClock();
+  const limits = new Limits(clock);
+  const remoteAddress = "10.0.0.1";
+  const waits: number[] = [];
+  for (let host = 0; host < 4_000; host++) {
+    for (let connection = 0; connection < 6; connection++)
+      waits.push(limits.connection(remoteAddress));
+    waits.push(limits.request({ peer: STRANGER, remoteAddress }), limits.groupJoin("id", 1_000));
+    limits.admitted(remoteAddress);
+    clock.pass(10);
+    if (host === 1_999) expect(Math.max(...waits)).toBe(0);
+  }
+  expect(waits.filter((ms) => ms > 0).length).toBeGreaterThan(500);
+});
+
 test("a host that does not keep to retry-after soon gets no handshake any more", () => {
   const limits = new Limits(new VirtualClock());
   let refusals = 0;

@@ -11,13 +11,15 @@ export const CONNECTIONS: Budget = { burst: 500, regainMs: 20 };
 /** Connections that a 429 counts as, for it costs a handshake and a request. Agents keep to retry-after and meet few. */
 const REFUSAL_COST = 20;
 export const REQUESTS: Budget = { burst: 500, regainMs: 20 };
-/** A signature costs some 6 ms. A host with 64 workloads asks for 65, and for each of them once more if one is refused. */
+/** A host with 64 workloads asks for 65, and for each of them once more if one is refused. */
 export const CERTIFICATES: Budget = { burst: 256, regainMs: 2_000 };
 /** Refused joins of one address, each of which costs a request to Consul. Each stored token has its own budget; all others share one. */
 export const REFUSED_JOINS: Budget = { burst: 30, regainMs: 2_000 };
 /** Membership checks with an expired certificate. Each costs signatures. They must not spend the budget of the join that follows. */
 const EXPIRED_CHECKS: Budget = { burst: 30, regainMs: 2_000 };
-/** Joins with one group token. Each is a version, so a token's holder must not join and leave without end. */
+/** Connections that an admitted host gives back to its network: two for the join, and those of its agent's start. */
+const ADMITTED_CONNECTIONS = 8;
+/** Joins with one group token, whose holder must not join and leave without end. It grows with the group: see groupJoin(). */
 export const GROUP_JOINS: Budget = { burst: 1_000, regainMs: 500 };
 /** Steps of logins by OpenID Connect. Each calls the provider; a waiting device flow takes one every 5 s. */
 export const LOGINS: Budget = { burst: 60, regainMs: 500 };
@@ -90,8 +92,15 @@ export class Limits {
   expiredCheck(remoteAddress: string | undefined): number {
     return remoteAddress === undefined ? 0 : this.#expiredChecks.take(networkOf(remoteAddress));
   }
-  groupJoin(tokenId: string): number {
-    return this.#groupJoins.take(tokenId);
+  /** A new host has joined. Many may share a translated address, and tokens bound their number. */
+  admitted(remoteAddress: string | undefined): void {
+    if (remoteAddress === undefined) return;
+    this.#connections.giveBack(networkOf(remoteAddress), ADMITTED_CONNECTIONS);
+    this.#requests.giveBack(networkOf(remoteAddress));
+  }
+  /** On top of GROUP_JOINS, the whole group may join twice in a row. */
+  groupJoin(tokenId: string, hostsMax = 0): number {
+    return this.#groupJoins.take(tokenId, GROUP_JOINS.burst / (GROUP_JOINS.burst + 2 * hostsMax));
   }
   login(remoteAddress: string | undefined): number {
     if (remoteAddress === undefined) return 0;

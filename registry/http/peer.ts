@@ -1,8 +1,9 @@
 // Who is at the other end of a connection, as TLS proved it; handed to the routes by whoever owns the socket.
 import type { X509Certificate } from "node:crypto";
 import type { TLSSocket } from "node:tls";
+import { parseSpiffeId } from "../../agent/api/spiffe.ts";
 import { CHAIN_LENGTH_MAX } from "../../agent/pki/chain-length.ts";
-import { readCertificate } from "../../agent/pki/verify-chain.ts";
+import { type CertificateFacts, readCertificate } from "../../agent/pki/verify-chain.ts";
 
 export type Peer =
   /** No client certificate: operators, and hosts that join. */
@@ -36,9 +37,19 @@ export function peerOf(socket: TLSSocket): Peer {
       ? { is: "expired", chain: chainOf(certificate) }
       : { is: "refused", reason };
   }
-  const facts = readCertificate(certificate.toString());
+  const facts = plainFactsOf(certificate) ?? readCertificate(certificate.toString());
   if (facts?.identity === undefined) return { is: "refused", reason: "it names no SPIFFE ID" };
   return { is: "verified", ...facts, identity: facts.identity };
+}
+
+/** For a verified certificate whose only name is a SPIFFE ID, as hosts have. readCertificate() takes 3 ms, and each request needs this. */
+function plainFactsOf(certificate: X509Certificate): CertificateFacts | undefined {
+  const [, identity] = /^URI:([\w.:/-]+)$/.exec(certificate.subjectAltName ?? "") ?? [];
+  if (identity === undefined || !parseSpiffeId(identity).ok) return undefined;
+  const notBeforeMs = Date.parse(certificate.validFrom);
+  const notAfterMs = Date.parse(certificate.validTo);
+  if (Number.isNaN(notBeforeMs + notAfterMs)) return undefined;
+  return { identity, notBeforeMs, notAfterMs, serial: certificate.serialNumber.toLowerCase() };
 }
 
 function chainOf(leaf: X509Certificate): readonly string[] {

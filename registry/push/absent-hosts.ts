@@ -165,11 +165,13 @@ export class AbsentHosts {
   }
 
   async #present(): Promise<ReadonlySet<string>> {
-    const elsewhere = await this.#deps.seenByOthers();
+    const seated = new Set([...(await this.#deps.seenByOthers()), ...this.#deps.connected()]);
+    // The pool's report costs time for each member.
+    if (this.#deps.hosts().every(({ name }) => seated.has(name))) return seated;
     const answering = this.#deps
       .members()
       .flatMap(({ name, status, isDown }) => (status === "alive" && !isDown ? name : []));
-    return new Set([...elsewhere, ...this.#deps.connected(), ...answering]);
+    return new Set([...seated, ...answering]);
   }
 
   #startOver(): void {

@@ -47,7 +47,7 @@ async function join(host: string, serviceAccounts: readonly string[], address = 
   };
   await store.addToken({ secretSha256, host, serviceAccounts, ...made });
   const use = { secretSha256, host, atMs: clock.wallMs(), observedAddress: undefined };
-  expect((await mesh.join(use)).ok).toBe(true);
+  expect((await mesh.join(use))[0]?.ok).toBe(true);
 }
 
 const unitsOf = (host: string): UnitBody[] =>
@@ -469,7 +469,7 @@ test("a host that is removed takes its endpoints and its grant with it, and its 
     atMs: clock.wallMs(),
     observedAddress: undefined,
   };
-  expect((await mesh.join(use)).ok).toBe(true);
+  expect((await mesh.join(use))[0]?.ok).toBe(true);
   expect(endpoints()).toEqual(["vm-2"]); // it was granted nothing this time
 });
 

@@ -16,12 +16,12 @@ import type {
   AccessChange,
   DiscoveredChange,
   HostRecord,
+  JoinVerdict,
   MeshState,
   ResourceKey,
   Store,
   StoredResource,
   TokenRecord,
-  TokenRefusal,
   TokenUse,
 } from "../store/store.ts";
 import { keyOf, keyText } from "../store/store.ts";
@@ -229,11 +229,12 @@ export class Mesh {
     });
   }
 
-  join(use: TokenUse): Promise<Result<HostRecord, TokenRefusal>> {
+  /** As Store.useTokens(). */
+  join(...uses: readonly TokenUse[]): Promise<readonly JoinVerdict[]> {
     return this.#oneAtATime(async () => {
-      const joined = await this.#deps.store.useToken(use);
-      if (joined.ok) await this.#publishStored();
-      return joined;
+      const verdicts = await this.#deps.store.useTokens(uses);
+      if (verdicts.some((verdict) => verdict.ok)) await this.#publishStored();
+      return verdicts;
     });
   }
 

@@ -103,7 +103,11 @@ export class ConsulParts {
 const namesOf = (parts: readonly PartName[] | undefined): string =>
   (parts ?? []).map(({ name }) => name).join(" ");
 
-async function atOnce<T>(items: readonly T[], run: (item: T) => Promise<void>): Promise<void> {
+/** Runs a few at a time. */
+export async function atOnce<T>(
+  items: readonly T[],
+  run: (item: T) => Promise<void>,
+): Promise<void> {
   const left = [...items].reverse();
   const lane = async (): Promise<void> => {
     for (let item = left.pop(); item !== undefined; item = left.pop()) await run(item);

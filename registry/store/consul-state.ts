@@ -16,7 +16,7 @@ import {
   type RowChange,
   writeBucket,
 } from "./consul-pages.ts";
-import { ConsulParts } from "./consul-parts.ts";
+import { atOnce, ConsulParts } from "./consul-parts.ts";
 import { type MeshTables, tablesOf } from "./consul-tables.ts";
 import { Sealer } from "./seal.ts";
 import { type AuditRecord, type AuditSpan, type Position, StoreUnavailable } from "./store.ts";
@@ -227,10 +227,10 @@ export class ConsulState {
     const sequence = before.sequence + 1;
     const changed = changedBuckets(buckets, rows);
     const pages = { ...before.pages };
-    for (const [number, bucket] of changed) {
+    await atOnce([...changed], async ([number, bucket]) => {
       const name = `${padded(sequence)}-${attempt}-${number}`;
       pages[number] = await this.#parts.write("page", name, writeBucket(bucket));
-    }
+    });
     const { epoch, version } = position;
     const head: Head = { format: 1, epoch, version, sequence, attempt, pages };
     const sealed = this.#sealer.seal(this.#headKey, JSON.stringify(head));

@@ -7,25 +7,24 @@ import type { RowChange } from "./consul-pages.ts";
 import { forgetDeadTokens, rowsOfAccess, rowsOfCommit } from "./consul-rows.ts";
 import { ConsulState, type ConsulStoreConfig, type ConsulStoreDeps } from "./consul-state.ts";
 import type { MeshTables } from "./consul-tables.ts";
+import { planJoins } from "./joins.ts";
 import { Sealer } from "./seal.ts";
-import {
-  type Access,
-  type AccessChange,
-  type AuditRecord,
-  type AuditSpan,
-  type BoardTopic,
-  type Commit,
-  type HostRecord,
-  hostOfUse,
-  joinLine,
-  type MeshState,
-  type OperatorRecord,
-  type Position,
-  type SealedSecret,
-  type Store,
-  type TokenRecord,
-  type TokenRefusal,
-  type TokenUse,
+import type {
+  Access,
+  AccessChange,
+  AuditRecord,
+  AuditSpan,
+  BoardTopic,
+  Commit,
+  HostRecord,
+  JoinVerdict,
+  MeshState,
+  OperatorRecord,
+  Position,
+  SealedSecret,
+  Store,
+  TokenRecord,
+  TokenUse,
 } from "./store.ts";
 
 export class ConsulStore implements Store {
@@ -92,31 +91,31 @@ export class ConsulStore implements Store {
     });
   }
 
-  hasToken(secretSha256: string): Promise<boolean> {
-    return Promise.resolve(this.#state.loaded.tables.tokens.has(secretSha256));
+  token(secretSha256: string): Promise<TokenRecord | undefined> {
+    return Promise.resolve(this.#state.loaded.tables.tokens.get(secretSha256));
   }
 
-  checkToken(use: TokenUse): Promise<Result<HostRecord, TokenRefusal>> {
-    return this.#state.judge(({ tables }) => hostIn(tables, use));
+  checkToken(use: TokenUse): Promise<JoinVerdict> {
+    return this.#state.judge(({ tables }) => joinsIn(tables, [use]).verdicts[0] as JoinVerdict);
   }
 
-  async useToken(use: TokenUse): Promise<Result<HostRecord, TokenRefusal>> {
-    return this.#state.write<HostRecord, TokenRefusal>(({ tables }) => {
-      const token = tables.tokens.get(use.secretSha256);
-      const host = hostIn(tables, use);
-      if (!host.ok || token === undefined) return err(host.ok ? "token_unknown" : host.error);
-      if (host.value === tables.hostsByName.get(use.host))
-        return ok({ rows: [], value: () => host.value });
-      const { atMs: usedAtMs, requestSha256 } = use;
-      const used: TokenRecord = { ...token, usedAtMs, requestSha256 };
-      const rows: RowChange[] = [["host", host.value.name, host.value]];
-      if (token.group === undefined) rows.push(["token", token.secretSha256, used]);
-      return ok({
-        rows,
-        audit: { who: token.createdBy, what: [joinLine(host.value)], atMs: use.atMs },
-        value: () => host.value,
-      });
+  async useToken(use: TokenUse): Promise<JoinVerdict> {
+    return (await this.useTokens([use]))[0] as JoinVerdict;
+  }
+
+  async useTokens(uses: readonly TokenUse[]): Promise<readonly JoinVerdict[]> {
+    let verdicts: readonly JoinVerdict[] = [];
+    await this.#state.write<undefined, "all_refused">(({ tables }) => {
+      const { putHosts, putTokens, audit, ...plan } = joinsIn(tables, uses);
+      verdicts = plan.verdicts;
+      if (!verdicts.some((verdict) => verdict.ok)) return err("all_refused");
+      const rows = [
+        ...putHosts.map((host): RowChange => ["host", host.name, host]),
+        ...putTokens.map((token): RowChange => ["token", token.secretSha256, token]),
+      ];
+      return ok({ rows, ...(audit === undefined ? {} : { audit }), value: () => undefined });
     });
+    return verdicts;
   }
 
   host(name: string): Promise<HostRecord | undefined> {
@@ -172,13 +171,12 @@ export class ConsulStore implements Store {
   }
 }
 
-const hostIn = ({ tokens, hosts, hostsByName }: MeshTables, use: TokenUse) =>
-  hostOfUse(
-    tokens.get(use.secretSha256),
-    use,
-    hostsByName.get(use.host),
-    (name) => hosts.filter(({ group }) => group?.name === name).length,
-  );
+const joinsIn = ({ tokens, hosts, hostsByName }: MeshTables, uses: readonly TokenUse[]) =>
+  planJoins(uses, {
+    token: (secretSha256) => tokens.get(secretSha256),
+    host: (name) => hostsByName.get(name),
+    sizeOf: (name) => hosts.filter(({ group }) => group?.name === name).length,
+  });
 
 const accessOf = ({ operators, tokens, secrets }: MeshTables): Access => ({
   operators,

@@ -6,6 +6,7 @@ import { serviceKey, taskKey } from "../../agent/api/discovered.ts";
 import { assert } from "../../agent/base/assert.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { readAuditLine } from "./audit-line.ts";
+import { planJoins } from "./joins.ts";
 import { isRoutine } from "./routine-records.ts";
 import { SqliteState } from "./sqlite-state.ts";
 import type {
@@ -16,6 +17,7 @@ import type {
   AuditSpan,
   Commit,
   HostRecord,
+  JoinVerdict,
   MeshState,
   OperatorRecord,
   Position,
@@ -25,14 +27,7 @@ import type {
   TokenRefusal,
   TokenUse,
 } from "./store.ts";
-import {
-  DEAD_TOKEN_KEPT_MS,
-  hostOfUse,
-  joinLine,
-  keyOf,
-  keyText,
-  tableOfService,
-} from "./store.ts";
+import { DEAD_TOKEN_KEPT_MS, hostOfUse, keyOf, keyText, tableOfService } from "./store.ts";
 
 /** The store keeps this many audit lines, rounded up to whole versions, and as many lines of operators beside them. */
 export const AUDIT_RECORDS_MAX = 10_000;
@@ -54,6 +49,10 @@ const SCHEMA_SINCE_2 =
 /** Servers of before leave it alone, so the schema's version stays: an upgrade can be taken back. */
 const SECRETS =
   "create table if not exists secret (name text primary key, sealed text not null) strict, without rowid;";
+
+/** Each join counts its group. Older servers maintain the index without knowing of it. */
+const GROUP_INDEX =
+  "create index if not exists host_group on host (json_extract(record, '$.group.name'))";
 
 /** Older servers ignore these too. */
 const SOURCES = `
@@ -85,6 +84,8 @@ export class SqliteStore implements Store {
   readonly #state: SqliteState;
   /** By their text, of which there are as many as this file writes down. */
   readonly #statements = new Map<string, StatementSync>();
+  /** Cached until the next transaction ends, because each join of a group reads them. */
+  #tokens: readonly TokenRecord[] | undefined;
 
   /** `path` may be ":memory:". `epoch` counts only when the file is new, or when `replaceEpoch` says that what it holds was
    *  restored from elsewhere. Throws when the file is another process's or from a newer meshctl. */
@@ -119,6 +120,7 @@ export class SqliteStore implements Store {
       this.#db.exec(SECRETS);
       this.#db.exec(SOURCES);
       this.#db.exec(OPERATORS_AUDIT);
+      this.#db.exec(GROUP_INDEX);
       this.#db.exec(`pragma user_version = ${SCHEMA_VERSION}`);
     });
   }
@@ -224,8 +226,8 @@ export class SqliteStore implements Store {
     return Promise.resolve();
   }
 
-  hasToken(secretSha256: string): Promise<boolean> {
-    return Promise.resolve(this.#token(secretSha256) !== undefined);
+  token(secretSha256: string): Promise<TokenRecord | undefined> {
+    return Promise.resolve(this.#token(secretSha256));
   }
 
   checkToken(use: TokenUse): Promise<Result<HostRecord, TokenRefusal>> {
@@ -233,28 +235,29 @@ export class SqliteStore implements Store {
     return Promise.resolve(hostOfUse(token, use, this.#host(use.host), this.#sizeOf));
   }
 
-  useToken(use: TokenUse): Promise<Result<HostRecord, TokenRefusal>> {
-    const result = this.#transaction((): Result<HostRecord, TokenRefusal> => {
-      const token = this.#token(use.secretSha256);
-      const holder = this.#host(use.host);
-      const host = hostOfUse(token, use, holder, this.#sizeOf);
-      if (!host.ok || token === undefined || host.value === holder) return host;
-      if (token.group === undefined)
+  async useToken(use: TokenUse): Promise<JoinVerdict> {
+    return (await this.useTokens([use]))[0] as JoinVerdict;
+  }
+
+  useTokens(uses: readonly TokenUse[]): Promise<readonly JoinVerdict[]> {
+    const result = this.#transaction(() => {
+      const { verdicts, putHosts, putTokens, audit } = planJoins(uses, {
+        token: (secretSha256) => this.#token(secretSha256),
+        host: (name) => this.#host(name),
+        sizeOf: this.#sizeOf,
+      });
+      if (audit === undefined) return verdicts;
+      for (const { usedAtMs = null, ...token } of putTokens)
         this.#run("update token set used_at_ms = ?, record = ? where secret_sha256 = ?", [
-          use.atMs,
-          JSON.stringify({ ...token, requestSha256: use.requestSha256 }),
-          use.secretSha256,
+          usedAtMs,
+          JSON.stringify(token),
+          token.secretSha256,
         ]);
-      this.#putHost(host.value);
+      for (const host of putHosts) this.#putHost(host);
       const version = this.#position().version + 1;
+      this.#record(audit, version);
       this.#run("update position set version = ?", [version]);
-      this.#run("insert into audit (version, at_ms, who, what) values (?, ?, ?, ?)", [
-        version,
-        use.atMs,
-        token.createdBy,
-        joinLine(host.value),
-      ]);
-      return host;
+      return verdicts;
     });
     return Promise.resolve(result);
   }
@@ -341,8 +344,8 @@ export class SqliteStore implements Store {
   }
 
   #access(): Access {
-    const tokens = this.#all<TokenRow>("select * from token order by secret_sha256").map(tokenOf);
-    return { operators: this.#operators(), tokens, secrets: this.#secrets() };
+    this.#tokens ??= this.#all<TokenRow>("select * from token order by secret_sha256").map(tokenOf);
+    return { operators: this.#operators(), tokens: this.#tokens, secrets: this.#secrets() };
   }
 
   #secrets(): readonly SealedSecret[] {
@@ -408,6 +411,8 @@ export class SqliteStore implements Store {
     } catch (error) {
       if (this.#db.isTransaction) this.#db.exec("rollback");
       throw error;
+    } finally {
+      this.#tokens = undefined;
     }
   }
 }

@@ -241,6 +241,8 @@ export type TokenRefusal =
   | "name_taken"
   | "group_full";
 
+export type JoinVerdict = Result<HostRecord, TokenRefusal>;
+
 /** The store itself is away or not to be believed. Reads may go on from memory; no write is half done. */
 export class StoreUnavailable extends Error {
   /** What the operator does next. */
@@ -264,14 +266,17 @@ export interface Store {
 
   /** `what`: a line for the audit, which makes a version; absent: neither. */
   addToken(token: TokenRecord, what?: string): Promise<void>;
-  /** Whether this server has the token, in any condition. It answers without a request to Consul. */
-  hasToken(secretSha256: string): Promise<boolean>;
+  /** The token as this server has it, in any condition. It answers without a request to Consul. */
+  token(secretSha256: string): Promise<TokenRecord | undefined>;
   /** What useToken would say now, with nothing changed. Tokens are found by the SHA-256 of 256 random bits: how long that takes tells
    *  of a hash that nobody can aim at. */
   checkToken(use: TokenUse): Promise<Result<HostRecord, TokenRefusal>>;
   /** Marks the token used and writes the host's record in one transaction: exactly one caller ever succeeds, and may repeat its request.
    *  A group token stays usable; the same transaction checks that the name is free and that the group has room. */
   useToken(use: TokenUse): Promise<Result<HostRecord, TokenRefusal>>;
+  /** As useToken() for each use in turn, in one transaction and one version. The audit names one author for a version, so the tokens
+   *  should have the same creator. */
+  useTokens(uses: readonly TokenUse[]): Promise<readonly JoinVerdict[]>;
   host(name: string): Promise<HostRecord | undefined>;
 
   operators(): Promise<readonly OperatorRecord[]>;

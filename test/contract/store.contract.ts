@@ -407,6 +407,26 @@ function groupTokenContract(): void {
     expect(await outcome(useAs("web-x"))).toBe("ok");
   });
 
+  test("a batch of joins is one version, and each join is judged after those before it", async () => {
+    await store.addToken(token);
+    await store.addToken(TOKEN);
+    const before = await store.position();
+    const verdicts = await store.useTokens([
+      ...[useAs("web-1"), useAs("web-1"), useAs("web-1", "another key"), useAs("db-1")],
+      ...[use, use, useAs("web-2"), useAs("web-3"), useAs("web-4")],
+    ]);
+    expect(verdicts.map((one) => (one.ok ? one.value.name : one.error))).toEqual([
+      ...["web-1", "web-1", "name_taken", "token_wrong_host"],
+      ...[use.host, "token_used", "web-2", "web-3", "group_full"],
+    ]);
+    const { version, hosts } = await store.state();
+    expect([version, hosts.length]).toEqual([before.version + 1, 4]);
+    expect((await store.auditAfter(before.version, 9)).records).toHaveLength(4);
+    expect(await store.useToken(use)).toEqual({ ok: false, error: "token_used" });
+    const { tokens } = await store.access();
+    expect(tokens.filter(({ usedAtMs }) => usedAtMs !== undefined)).toHaveLength(1);
+  });
+
   test("a group token never replaces a host, and a repeated request takes no second place", async () => {
     await store.addToken(token);
     await store.addToken({ ...TOKEN, host: "web-pet" });

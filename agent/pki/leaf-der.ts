@@ -1,0 +1,104 @@
+// Writes the DER (X.690) of the two structures that a burst of joins needs hundreds of a second: a leaf certificate (RFC 5280 4.1) and an
+// agent's own request (RFC 2986). The ASN.1 library takes 14 ms for the pair (record 85). leaf-der.test.ts holds both to its output.
+// This file parses no DER: it recognises a request by writing it again and comparing the bytes.
+import { createHash, createPublicKey, type KeyObject, sign, verify } from "node:crypto";
+
+const hex = (text: string): Buffer => Buffer.from(text, "hex");
+
+/** Tag, length and contents. The contents are shorter than 64 KiB. */
+function element(tag: number, ...parts: readonly Uint8Array[]): Buffer {
+  const size = parts.reduce((sum, { length }) => sum + length, 0);
+  const length = size < 0x80 ? [size] : size < 0x100 ? [0x81, size] : [0x82, size >> 8, size & 255];
+  return Buffer.concat([Uint8Array.of(tag, ...length), ...parts]);
+}
+const sequence = (...parts: readonly Uint8Array[]): Buffer => element(0x30, ...parts);
+
+const ECDSA_WITH_SHA256 = "300a06082a8648ce3d040302";
+/** O=Ironmesh */
+const SUBJECT = "30133111300f060355040a130849726f6e6d657368";
+/** A SubjectPublicKeyInfo of P-256, up to its uncompressed point. */
+const P256_KEY_HEAD = "3059301306072a8648ce3d020106082a8648ce3d030107034200";
+const P256_KEY_BYTES = 91;
+const POINT_BYTES = 65;
+const SUBJECT_ALT_NAME = "0603551d11";
+const SUBJECT_KEY_IDENTIFIER = "0603551d0e";
+const EXTENSION_REQUEST = "06092a864886f70d01090e";
+
+const extension = (oid: string, value: Uint8Array): Buffer =>
+  sequence(hex(oid), element(0x04, value));
+
+/** A subjectAltName extension with one URI. */
+export const uriExtension = (uri: string): Buffer =>
+  extension(SUBJECT_ALT_NAME, sequence(element(0x86, Buffer.from(uri, "latin1"))));
+
+const signed = (body: Uint8Array, signature: Uint8Array): Buffer =>
+  sequence(body, hex(ECDSA_WITH_SHA256), element(0x03, hex("00"), signature));
+
+export interface LeafParts {
+  /** Hex of a positive number. */
+  readonly serial: string;
+  /** DER of the issuer's name. */
+  readonly issuer: Uint8Array;
+  readonly notBefore: Date;
+  readonly notAfter: Date;
+  /** SubjectPublicKeyInfo of a P-256 key, DER. */
+  readonly publicKey: Uint8Array;
+  /** DER of each. The subject's key identifier and then `authorityKeyIdentifier` follow them. */
+  readonly extensions: readonly Uint8Array[];
+  readonly authorityKeyIdentifier: Uint8Array;
+}
+
+/** Returns the certificate, signed with the issuer's P-256 key. */
+export function writeLeaf(parts: LeafParts, issuerKey: KeyObject): Buffer {
+  const keyId = createHash("sha1").update(parts.publicKey.subarray(-POINT_BYTES)).digest();
+  const extensions = sequence(
+    ...parts.extensions,
+    extension(SUBJECT_KEY_IDENTIFIER, element(0x04, keyId)),
+    parts.authorityKeyIdentifier,
+  );
+  const body = sequence(
+    hex("a003020102"), // version 3
+    integer(parts.serial),
+    hex(ECDSA_WITH_SHA256),
+    parts.issuer,
+    sequence(time(parts.notBefore), time(parts.notAfter)),
+    hex(SUBJECT),
+    parts.publicKey,
+    element(0xa3, extensions),
+  );
+  return signed(body, sign("sha256", body, issuerKey));
+}
+
+/** Recognises a request exactly as createCsr() writes it, with a good signature. Undefined: the full parser has to judge it. Throws if the
+ *  key is no point of the curve. */
+export function readOwnCsr(
+  bytes: Uint8Array,
+): { readonly uri: string; readonly publicKey: Uint8Array } | undefined {
+  const der = Buffer.from(bytes);
+  const keyAt = der.indexOf(hex(P256_KEY_HEAD));
+  const uriAt = der.indexOf("spiffe://", keyAt + P256_KEY_BYTES);
+  if (keyAt < 0 || uriAt < 0) return undefined;
+  const publicKey = der.subarray(keyAt, keyAt + P256_KEY_BYTES);
+  const uriEnd = uriAt + (der[uriAt - 1] ?? 0);
+  const uri = der.toString("latin1", uriAt, uriEnd);
+  const asked = sequence(hex(EXTENSION_REQUEST), element(0x31, sequence(uriExtension(uri))));
+  const body = sequence(hex("020100"), hex(SUBJECT), publicKey, element(0xa0, asked));
+  const signature = der.subarray(uriEnd + hex(ECDSA_WITH_SHA256).length + 3);
+  if (!der.equals(signed(body, signature))) return undefined;
+  const key = createPublicKey({ key: publicKey, format: "der", type: "spki" });
+  return verify("sha256", body, key, signature) ? { uri, publicKey } : undefined;
+}
+
+function integer(digits: string): Buffer {
+  const least = BigInt(`0x${digits}`).toString(16);
+  const whole = least.length % 2 === 0 ? least : `0${least}`;
+  return element(0x02, hex(/^[89a-f]/.test(whole) ? `00${whole}` : whole));
+}
+
+/** RFC 5280 4.1.2.5: UTCTime up to 2049, then GeneralizedTime. */
+function time(date: Date): Buffer {
+  const digits = `${date.toISOString().replace(/\D/g, "").slice(0, 14)}Z`;
+  return date.getUTCFullYear() < 2050
+    ? element(0x17, Buffer.from(digits.slice(2)))
+    : element(0x18, Buffer.from(digits));
+}

@@ -1,0 +1,31 @@
+import { expect, test } from "bun:test";
+import { err } from "../../agent/base/result.ts";
+import { VirtualClock } from "../../test/support/virtual-clock.ts";
+import { JoinBatches } from "./join-batches.ts";
+
+const useOf = (host: string) => ({ secretSha256: "", host, atMs: 0, observedAddress: undefined });
+
+test("a lone join is committed at once, later ones together by their token's creator, and a failure hits one batch", async () => {
+  const clock = new VirtualClock();
+  const commits: string[] = [];
+  const batches = new JoinBatches({
+    ...{ clock, timers: clock },
+    commit: async (uses) => {
+      commits.push(uses.map(({ host }) => host).join(""));
+      if (uses[0]?.host === "c") throw new Error("away");
+      return uses.map(({ host }) => err(host === "d" ? "group_full" : "name_taken"));
+    },
+  });
+  const creators = Object.entries({ a: "ann", b: "ann", c: "bob", d: "ann" });
+  const outcomes = creators.map(([host, creator]) =>
+    batches.add(useOf(host), creator).then(
+      (verdict) => !verdict.ok && verdict.error,
+      (cause: Error) => cause.message,
+    ),
+  );
+  expect(commits).toEqual(["a"]);
+  await new Promise((resolve) => setImmediate(resolve));
+  clock.pass(0);
+  expect(await Promise.all(outcomes)).toEqual(["name_taken", "name_taken", "away", "group_full"]);
+  expect(commits).toEqual(["a", "bd", "c"]);
+});

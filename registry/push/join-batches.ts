@@ -1,0 +1,66 @@
+// Gathers joins into batches, so that a burst costs one commit and one version for many hosts (record 85). A lone join is committed at
+// once. Each join has its own verdict.
+import type { Clock, Timers } from "../../agent/base/clock.ts";
+import type { JoinVerdict, TokenUse } from "../store/store.ts";
+
+/** The pause after a batch of several joins is this multiple of its duration, so other changes get their turn. */
+const PAUSE_PER_WORK = 3;
+const PAUSE_MIN_MS = 100;
+const PAUSE_MAX_MS = 500;
+/** Bounds the time for which one transaction blocks the server. */
+const BATCH_MAX = 256;
+
+export interface JoinBatchesDeps {
+  /** Stores and publishes them. Returns a verdict for each. */
+  commit(uses: readonly TokenUse[]): Promise<readonly JoinVerdict[]>;
+  readonly clock: Pick<Clock, "nowMs">;
+  readonly timers: Timers;
+}
+
+interface Waiting {
+  readonly use: TokenUse;
+  readonly creator: string;
+  readonly verdict: PromiseWithResolvers<JoinVerdict>;
+}
+
+export class JoinBatches {
+  readonly #deps: JoinBatchesDeps;
+  /** The listener's limit of connections bounds it. */
+  readonly #waiting: Waiting[] = [];
+  #isBusy = false;
+
+  constructor(deps: JoinBatchesDeps) {
+    this.#deps = deps;
+  }
+
+  /** `creator`: of the token. A batch has one, because the audit names one author for a version. Rejects when the store is away. */
+  add(use: TokenUse, creator: string): Promise<JoinVerdict> {
+    const verdict = Promise.withResolvers<JoinVerdict>();
+    this.#waiting.push({ use, creator, verdict });
+    if (!this.#isBusy) void this.#commitWaiting();
+    return verdict.promise;
+  }
+
+  async #commitWaiting(): Promise<void> {
+    const { clock, timers } = this.#deps;
+    const taken = this.#waiting.splice(0, BATCH_MAX);
+    this.#isBusy = taken.length > 0;
+    if (!this.#isBusy) return;
+    const startMs = clock.nowMs();
+    for (const creator of new Set(taken.map((one) => one.creator)))
+      await this.#commit(taken.filter((one) => one.creator === creator));
+    // After a lone join the pause is short. It lets the joins that arrived meanwhile form a batch.
+    const [minMs, maxMs] = taken.length === 1 ? [0, PAUSE_MIN_MS] : [PAUSE_MIN_MS, PAUSE_MAX_MS];
+    const pauseMs = Math.min(maxMs, Math.max(minMs, (clock.nowMs() - startMs) * PAUSE_PER_WORK));
+    timers.after(pauseMs, () => void this.#commitWaiting());
+  }
+
+  async #commit(batch: readonly Waiting[]): Promise<void> {
+    try {
+      const verdicts = await this.#deps.commit(batch.map(({ use }) => use));
+      for (const [i, one] of batch.entries()) one.verdict.resolve(verdicts[i] as JoinVerdict);
+    } catch (cause) {
+      for (const { verdict } of batch) verdict.reject(cause);
+    }
+  }
+}

@@ -1,0 +1,53 @@
+// Decides a batch of joins, for both stores. Each join sees the hosts and the used tokens of those before it. Pure.
+import {
+  type HostRecord,
+  hostOfUse,
+  type JoinVerdict,
+  joinLine,
+  type TokenRecord,
+  type TokenUse,
+} from "./store.ts";
+
+/** The store before the batch. */
+export interface JoinLookups {
+  token(secretSha256: string): TokenRecord | undefined;
+  host(name: string): HostRecord | undefined;
+  sizeOf(group: string): number;
+}
+
+export interface JoinPlan {
+  /** In the order of the uses. */
+  readonly verdicts: readonly JoinVerdict[];
+  readonly putHosts: readonly HostRecord[];
+  /** Tokens for one host, marked as used. */
+  readonly putTokens: readonly TokenRecord[];
+  /** Undefined: nothing changes. */
+  readonly audit: { who: string; what: string[]; atMs: number } | undefined;
+}
+
+export function planJoins(uses: readonly TokenUse[], stored: JoinLookups): JoinPlan {
+  const hosts = new Map<string, HostRecord>();
+  const tokens = new Map<string, TokenRecord>();
+  const grown = new Map<string, number>();
+  const grow = ({ group }: Partial<HostRecord> = {}, by: number): void => {
+    if (group !== undefined) grown.set(group.name, (grown.get(group.name) ?? 0) + by);
+  };
+  const sizeOf = (group: string): number => stored.sizeOf(group) + (grown.get(group) ?? 0);
+  let audit: JoinPlan["audit"];
+  const verdicts = uses.map((use) => {
+    const { secretSha256, atMs, requestSha256 } = use;
+    const token = tokens.get(secretSha256) ?? stored.token(secretSha256);
+    const holder = hosts.get(use.host) ?? stored.host(use.host);
+    const verdict = hostOfUse(token, use, holder, sizeOf);
+    if (!verdict.ok || token === undefined || verdict.value === holder) return verdict;
+    if (token.group === undefined)
+      tokens.set(secretSha256, { ...token, usedAtMs: atMs, requestSha256 });
+    hosts.set(verdict.value.name, verdict.value);
+    grow(holder, -1);
+    grow(verdict.value, 1);
+    audit ??= { who: token.createdBy, what: [], atMs };
+    audit.what.push(joinLine(verdict.value));
+    return verdict;
+  });
+  return { verdicts, putHosts: [...hosts.values()], putTokens: [...tokens.values()], audit };
+}
