@@ -92,12 +92,12 @@ export class MemberTable {
     }
     for (const member of gone) this.#drop(member);
     this.#ring = [];
+    if (this.isLarge) this.round ||= 1; // Greetings replace the first round.
     if (this.isSparse) return gone;
     for (let step = 0; step < this.size; step++) {
       const member = this.#at(step);
       if (this.isLarge) this.#greetOnce(member);
     }
-    if (this.isLarge) this.round ||= 1; // The greetings are its first round.
     this.#shuffle();
     return gone;
   }

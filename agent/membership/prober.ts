@@ -106,7 +106,7 @@ export class Prober {
   }
 
   start(): void {
-    this.#newsMs = this.#now;
+    if (!this.#deps.table.isLarge) this.#newsMs = this.#now;
     this.#probeNext();
   }
 

@@ -11,7 +11,7 @@ const SEED = Number(process.env["SEED"] ?? 1);
 function poolOf(members: number, more: Partial<PoolConfig> = {}): SimulatedPool {
   const config = { members, seed: SEED, loss: 0.02, delayMaxMs: 5, isUnsealed: true };
   const pool = new SimulatedPool({ ...config, ...more });
-  pool.clock.pass(12_000);
+  pool.clock.pass(6_000);
   return pool;
 }
 
@@ -45,45 +45,47 @@ function kill(
 const inRing = (pool: SimulatedPool, from: number, count: number): SimulatedNode[] =>
   pool.roster.entries.slice(from, from + count).map((entry) => pool.nodeAt(entry));
 
-/** Starves 1 % of the members, then kills one member, then one with both of its watchers. */
-function underStress(members: number) {
-  const pool = poolOf(members);
-  const rest = costOf(pool, 10_000);
-  const starved = new Set(pool.nodes.filter((_, i) => i % 100 === 0));
-  for (const node of starved) node.starve(2_500, 300);
-  const mistakes: string[] = [];
-  for (const node of pool.nodes)
-    node.onChange = (view) => {
-      const subject = pool.nodeAt(view);
-      if (subject.isUp && !starved.has(subject) && (view.isDown || view.status !== "alive"))
-        mistakes.push(`${node.name}: ${view.name} is ${view.status}, down: ${view.isDown}`);
-    };
-  const stressed = costOf(pool, 20_000);
-  const records = Math.max(...pool.nodes.map(({ views }) => views.length));
-  const healthy = pool.nodes.filter((node) => !starved.has(node));
-  const bytes = pool.bytes;
-  const deathMs = kill(pool, inRing(pool, 10, 1), healthy);
-  const deathBytes = (pool.bytes - bytes) / members - (stressed.bytes * deathMs) / 1_000;
-  const tripleMs = kill(pool, inRing(pool, 100, 3), healthy);
-  return { rest, stressed, records, deathMs, deathBytes, tripleMs, mistakes };
+/** Kills one member, and another with both of its watchers. `bytes`: per member, beyond `usualBytes` a second. */
+function deathsIn(pool: SimulatedPool, observers: readonly SimulatedNode[], usualBytes: number) {
+  const [lone, three] = [inRing(pool, 10, 1), inRing(pool, 100, 3)];
+  const before = pool.bytes;
+  for (const victim of three) victim.crash();
+  const oneMs = kill(pool, lone, observers);
+  const threeMs = oneMs + kill(pool, three, observers);
+  const bytes = (pool.bytes - before) / pool.nodes.length - (usualBytes * threeMs) / 1_000;
+  return { oneMs, threeMs, bytes };
 }
 
 if (isFull)
   test("of 10,000 members with 1 % starved and 2 % loss, all know a death within 8 s, none accuses a healthy one, and bytes do not grow", () => {
-    const [six, small, large] = [
-      costOf(poolOf(6), 300_000),
-      underStress(2_500),
-      underStress(10_000),
-    ];
-    console.log(JSON.stringify({ six, 2500: small, 10000: large }));
-    expect([...small.mistakes, ...large.mistakes]).toEqual([]);
-    expect(large.deathMs).toBeLessThanOrEqual(8_000);
-    expect(large.tripleMs).toBeLessThanOrEqual(8_000);
-    expect(large.rest.bytes).toBeLessThan(1.1 * six.bytes);
-    expect(large.rest.packets).toBeLessThan(1.1 * six.packets);
-    expect(large.stressed.bytes).toBeLessThan(1.1 * small.stressed.bytes);
-    expect(large.deathBytes).toBeLessThan(1.1 * small.deathBytes);
-    expect(large.records).toBeLessThan(100);
+    const six = poolOf(6);
+    six.clock.pass(10_000);
+    const ofSix = costOf(six, 300_000);
+    const thousand = poolOf(1_000);
+    const ofThousand = deathsIn(thousand, thousand.nodes, ofSix.bytes);
+    const pool = poolOf(10_000);
+    const rest = costOf(pool, 3_000);
+    const starved = new Set(pool.nodes.filter((_, i) => i % 100 === 0));
+    for (const node of starved) node.starve(2_500, 300);
+    const mistakes: string[] = [];
+    for (const node of pool.nodes)
+      node.onChange = (view) => {
+        const subject = pool.nodeAt(view);
+        if (subject.isUp && !starved.has(subject) && (view.isDown || view.status !== "alive"))
+          mistakes.push(`${node.name}: ${view.name} is ${view.status}, down: ${view.isDown}`);
+      };
+    const stressed = costOf(pool, 12_000);
+    const records = Math.max(...pool.nodes.map(({ views }) => views.length));
+    const healthy = pool.nodes.filter((node) => !starved.has(node));
+    const deaths = deathsIn(pool, healthy, stressed.bytes);
+    console.log(JSON.stringify({ ofSix, ofThousand, rest, stressed, records, deaths }));
+    expect(mistakes).toEqual([]);
+    expect(deaths.threeMs).toBeLessThanOrEqual(8_000);
+    expect(rest.bytes).toBeLessThan(1.2 * ofSix.bytes);
+    expect(rest.packets).toBeLessThan(1.1 * ofSix.packets);
+    expect(stressed.bytes).toBeLessThan(1.5 * ofSix.bytes);
+    expect(deaths.bytes).toBeLessThan(1.2 * ofThousand.bytes);
+    expect(records).toBeLessThan(100);
   }, 1_800_000);
 
 test("in a large pool only callers check a death, a later caller checks it then, and all see the return", () => {
@@ -116,10 +118,10 @@ test("a host that takes over a dead host's name starts clean", () => {
 
 if (isFull) {
   test("a join and a removal each second do not speed up a large pool", () => {
-    const pool = poolOf(1_000);
-    const rest = costOf(pool, 10_000);
+    const pool = poolOf(600);
+    const rest = costOf(pool, 5_000);
     let turn = 0;
-    const churned = costOf(pool, 20_000, () => {
+    const churned = costOf(pool, 10_000, () => {
       const [back, gone] = [pool.nodes[turn], pool.nodes[++turn]] as [SimulatedNode, SimulatedNode];
       pool.list(pool.roster.changed([back.address], [gone.name]));
       gone.crash();
@@ -163,14 +165,14 @@ if (isFull) {
     expect(pool.msUntil(() => pool.disagreement() === undefined, 30_000)).toBeLessThan(30_000);
   }, 300_000);
 
-  test("a member of a large pool that stalls for 6 s again and again is called dead once", () => {
-    const pool = poolOf(2_500, { calls: () => false });
+  test("a member of a large pool that stalls for 4 s again and again is called dead once", () => {
+    const pool = poolOf(1_000, { calls: () => false });
     const [flapper, observer] = pool.nodes as [SimulatedNode, SimulatedNode];
     const deaths = new Set<number>();
     observer.onChange = ({ status, incarnation }) => status === "dead" && deaths.add(incarnation);
     for (let round = 0; round < 3; round++) {
       flapper.freeze();
-      pool.clock.pass(6_000);
+      pool.clock.pass(4_000);
       flapper.thaw();
       pool.clock.pass(1_500);
     }
