@@ -24,8 +24,25 @@ test("a lone join is committed at once, later ones together by their token's cre
     ),
   );
   expect(commits).toEqual(["a"]);
-  await new Promise((resolve) => setImmediate(resolve));
-  clock.pass(0);
   expect(await Promise.all(outcomes)).toEqual(["name_taken", "name_taken", "away", "group_full"]);
   expect(commits).toEqual(["a", "bd", "c"]);
+});
+
+test("joins that arrive one by one, 100 a second, share commits although a commit never waits", async () => {
+  const clock = new VirtualClock();
+  const sizes: number[] = [];
+  const batches = new JoinBatches({
+    ...{ clock: { nowMs: () => clock.nowMs() + 8 * sizes.length }, timers: clock },
+    commit: async (uses) => {
+      sizes.push(uses.length);
+      return uses.map(() => err("name_taken"));
+    },
+  });
+  for (let i = 0; i < 100; i++) {
+    void batches.add(useOf("a"), "ann");
+    await new Promise((resolve) => setImmediate(resolve));
+    clock.pass(10);
+  }
+  expect(sizes.length).toBeLessThan(25);
+  expect(sizes.reduce((sum, size) => sum + size)).toBeGreaterThan(85);
 });

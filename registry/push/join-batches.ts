@@ -1,5 +1,6 @@
 // Gathers joins into batches, so that a burst costs one commit and one version for many hosts (record 85). A lone join is committed at
 // once. Each join has its own verdict.
+import { type Budget, Budgets } from "../../agent/base/budgets.ts";
 import type { Clock, Timers } from "../../agent/base/clock.ts";
 import type { JoinVerdict, TokenUse } from "../store/store.ts";
 
@@ -7,6 +8,8 @@ import type { JoinVerdict, TokenUse } from "../store/store.ts";
 const PAUSE_PER_WORK = 3;
 const PAUSE_MIN_MS = 100;
 const PAUSE_MAX_MS = 500;
+/** Lone joins that no pause follows. */
+const UNPAUSED: Budget = { burst: 8, regainMs: 250 };
 /** Bounds the time for which one transaction blocks the server. */
 const BATCH_MAX = 256;
 
@@ -27,10 +30,12 @@ export class JoinBatches {
   readonly #deps: JoinBatchesDeps;
   /** The listener's limit of connections bounds it. */
   readonly #waiting: Waiting[] = [];
+  readonly #unpaused: Budgets;
   #isBusy = false;
 
   constructor(deps: JoinBatchesDeps) {
     this.#deps = deps;
+    this.#unpaused = new Budgets(UNPAUSED, deps.clock);
   }
 
   /** `creator`: of the token. A batch has one, because the audit names one author for a version. Rejects when the store is away. */
@@ -49,6 +54,7 @@ export class JoinBatches {
     const startMs = clock.nowMs();
     for (const creator of new Set(taken.map((one) => one.creator)))
       await this.#commit(taken.filter((one) => one.creator === creator));
+    if (taken.length === 1 && this.#unpaused.take("") === 0) return this.#commitWaiting();
     // After a lone join the pause is short. It lets the joins that arrived meanwhile form a batch.
     const [minMs, maxMs] = taken.length === 1 ? [0, PAUSE_MIN_MS] : [PAUSE_MIN_MS, PAUSE_MAX_MS];
     const pauseMs = Math.min(maxMs, Math.max(minMs, (clock.nowMs() - startMs) * PAUSE_PER_WORK));

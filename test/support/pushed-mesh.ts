@@ -48,8 +48,8 @@ export class PushedMesh {
       createdAtMs: atMs,
       expiresAtMs: atMs + 1_000,
     });
-    const joined = await this.mesh.join({ ...token, atMs, observedAddress: undefined });
-    if (!joined.ok) throw new Error(joined.error);
+    const [joined] = await this.mesh.join({ ...token, atMs, observedAddress: undefined });
+    if (joined?.ok !== true) throw new Error(joined?.error);
   }
 
   apply(documents: readonly unknown[], isDryRun = false) {
