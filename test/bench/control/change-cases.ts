@@ -11,6 +11,8 @@ export type Fleets = ReadonlyMap<Contender["name"], Fleet>;
 
 /** Hosts of a roll-out that join and load their first version at the same time. */
 const ROLLOUT_AT_ONCE = 40;
+/** An executable that has spent this long on one kind of change skips its remaining rounds. */
+const TURNS_MAX_MS = 15_000;
 
 export const titleOf = ({ agents, services }: Sizes): string => `${agents} x ${services}`;
 
@@ -105,8 +107,13 @@ async function inTurns<T>(
   turn: (fleet: Fleet, round: number) => Promise<T>,
 ): Promise<Results<T[]>> {
   const results: Results<T[]> = {};
+  const spentMs: Results<number> = {};
   for (let round = 0; round < rounds; round++)
-    for (const [name, fleet] of fleets)
+    for (const [name, fleet] of fleets) {
+      if ((spentMs[name] ?? 0) > TURNS_MAX_MS) continue;
+      const startMs = performance.now();
       results[name] = [...(results[name] ?? []), await turn(fleet, round)];
+      spentMs[name] = (spentMs[name] ?? 0) + performance.now() - startMs;
+    }
   return results;
 }

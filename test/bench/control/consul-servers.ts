@@ -22,7 +22,9 @@ export async function startConsulServers(
   const words = ["--registry", "consul", "--consul-address", url];
   const stateDir = copyState(embedded, directory);
   const [program = "", ...script] = meshctl;
-  execFileSync(program, [...script, "server", "migrate", "--state-dir", stateDir, ...words]);
+  execFileSync(program, [...script, "server", "migrate", "--state-dir", stateDir, ...words], {
+    stdio: "pipe",
+  });
   const start = () => new Server(meshctl, copyState({ stateDir }, directory), words).start();
   const servers = [await start(), ...(await Promise.all([start(), start()]))] as const;
   const stop = async (): Promise<void> => {

@@ -133,7 +133,7 @@ const section =
 
 - machine: ${cpus().length} cores (${cpus()[0]?.model.trim()}); load average at the start: ${loadBefore.toFixed(1)}
 - ${contenders.map((one) => `${one.name}: ${versionOf(one)}`).join("; ")}
-- agents x services: ${titleOf(sizes)}; medians of ${rounds} rounds in turns; the mesh is in \`test/bench/control/documents.ts\`
+- agents x services: ${titleOf(sizes)}; medians of ${rounds} rounds in turns, fewer after 15 s of one kind; the mesh is in \`test/bench/control/documents.ts\`
 - Agents are light stand-ins with real mTLS sessions. They acknowledge at once, and do not gossip. They share the machine with the servers.
 - The three servers are measured for this executable only: agents of before know no other server. Record 86 defines the cases of outages.
 - Bytes are counted on the server's network interface, with all headers. CPU is the scheduler's count for the server's process.

@@ -20,10 +20,12 @@ export interface Programs {
 }
 
 const AGENT = { uid: UID.agent, capabilities: ["net_admin", "net_raw", "net_bind_service"] };
+const JOIN_RETRIES_MAX = 3;
 const READY_MAX_MS = 60_000;
 
 export class RealHost {
   readonly name: string;
+  failedJoins = 0;
   readonly #stateDir: string;
   readonly #namespace = addMachine().namespace;
   readonly #programs: Programs;
@@ -50,7 +52,11 @@ export class RealHost {
     const meshctl = [...enter(this.#namespace, AGENT), this.#programs.meshctl];
     const state = ["--state-dir", this.#stateDir];
     const join = [...meshctl, "join", "-", "--no-check", "--name", this.name, ...state];
-    await runOrThrow(join, { input: token, timeoutMs: 120_000 });
+    const options = { input: token, timeoutMs: 120_000 };
+    // The first-boot unit tries again too.
+    while (this.failedJoins < JOIN_RETRIES_MAX && (await run(join, options)).code !== 0)
+      this.failedJoins++;
+    if (this.failedJoins === JOIN_RETRIES_MAX) await runOrThrow(join, options);
     const log = openSync(`${this.#stateDir}.log`, "a");
     const [file = "", ...words] = [...meshctl, "agent", ...state, "--workers", "1"];
     const more = ["--admin-socket", `${this.#stateDir}/admin.sock`, "--access-log", "errors"];

@@ -1,10 +1,11 @@
 // One config server under measurement: its process, what it has used so far, and its operator API.
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
-import { closeSync, openSync, readFileSync } from "node:fs";
+import { closeSync, existsSync, openSync, readFileSync } from "node:fs";
 import { Agent } from "node:https";
 import { connect } from "node:net";
 import { setTimeout } from "node:timers/promises";
+import { LOCAL_ACCESS_FILE } from "../../../agent/api/operator-api.ts";
 import { SERVER_PORT } from "../../../agent/api/session.ts";
 import { ask } from "../../support/config-server-client.ts";
 import { cpuMicros } from "../cpu.ts";
@@ -37,7 +38,7 @@ export class Server {
   }
 
   get trustBundle(): readonly string[] {
-    return [JSON.parse(this.#read("local-access.json")).caPem];
+    return [JSON.parse(this.#read(LOCAL_ACCESS_FILE)).caPem];
   }
 
   /** Resolves when its port is open. */
@@ -47,7 +48,11 @@ export class Server {
     closeSync(log);
     this.#child = child;
     const untilMs = performance.now() + START_MAX_MS;
-    while (!(await isOpen(this.machine.address))) {
+    while (
+      !(
+        existsSync(`${this.#stateDir}/${LOCAL_ACCESS_FILE}`) && (await isOpen(this.machine.address))
+      )
+    ) {
       if (child.exitCode !== null || performance.now() > untilMs)
         throw new Error(`the server did not start:\n${this.#read("log").slice(-2_000)}`);
       await setTimeout(20);

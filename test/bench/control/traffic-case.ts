@@ -90,6 +90,7 @@ async function figuresOf(
     ["requests", calls.reduce((sum, one) => sum + one.count, 0)],
     ["failed requests", failures.length, 0],
     ["hosts that served no request", hosts.length - called("web").size, 0],
+    ["repeated joins", hosts.reduce((sum, one) => sum + one.failedJoins, 0)],
     ["endpoint changes per second", changes.perSecond],
     ["changed endpoints that served requests", called("pool").size],
     ["failed operator requests", changes.failures.length, 0],
