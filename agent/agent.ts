@@ -313,6 +313,7 @@ export class Agent {
         pause: () => this.#pause(),
         resume: () => this.#resume(),
         release: (pid) => {
+          this.#pool.handOver();
           this.#generations.older.detach("replaced");
           this.#generations.own.begin();
           this.#life.end();
@@ -388,7 +389,8 @@ export class Agent {
   async #start(): Promise<void> {
     const { stateDir, workers } = this.#options;
     // A predecessor answers until we serve.
-    if (this.#predecessor === undefined) this.#windows.open();
+    const isSuccessor = this.#predecessor !== undefined;
+    if (!isSuccessor) this.#windows.open();
     if (this.#predecessor === undefined) this.#lead();
     const most = workers > 0 ? workers : await this.#threadCount.read(availableParallelism());
     this.#startThreads(most, workers === 0 && most > 1);
@@ -413,7 +415,7 @@ export class Agent {
       },
     );
     if (this.#predecessor === undefined) await this.#windows.answer();
-    void this.#pool.join(this.#control.host.host);
+    void this.#pool.join(this.#control.host.host, isSuccessor);
     this.#tidy.soon();
     this.#log.info("agent started", {
       host: this.#control.host.host,
@@ -434,13 +436,13 @@ export class Agent {
     endListeners(all.filter((one) => !kept.includes(one)));
   }
 
-  /** Nobody leaves the pool: the successor goes on as the same member. */
+  /** Gossip goes on until the successor serves. A gateway between networks would reset the connections of a silent host. */
   async #pause(): Promise<void> {
     this.#taken.stop();
     this.#probes.stop();
     this.#redirect.pause();
     this.#generations.own.open();
-    await Promise.all([this.#control?.stop(), this.#pool.pause()]);
+    await Promise.all([this.#control?.stop(), this.#pool.list.flush()]);
   }
 
   #resume(): void {
@@ -451,7 +453,6 @@ export class Agent {
     void this.#taken.follow();
     this.#control?.resume();
     if (this.#control === undefined) return;
-    void this.#pool.join(this.#control.host.host);
     const { snapshot } = this.#control.plane;
     if (snapshot !== undefined) this.#probes.follow(snapshot);
   }
@@ -518,7 +519,7 @@ export class Agent {
   /** Everything is in place: from here on this process is the host's agent. */
   async #succeed(predecessor: Predecessor): Promise<void> {
     this.#windows.open(predecessor.sockets);
-    await this.#windows.answer();
+    await Promise.all([this.#windows.answer(), this.#pool.load()]);
     this.#predecessor = undefined;
     predecessor.tellServing(this.#moves.hasInbox);
     this.#moves.succeed();

@@ -68,12 +68,16 @@ export class GossipPool {
     this.#session?.callsChanged();
   }
 
-  /** As the host of that name. Traffic does not wait for it. */
-  async join(name: string): Promise<void> {
-    const { GossipSession } = await import("./gossip-session.ts"); // not before traffic flows
+  /** Loads what join() needs. A successor does so before its predecessor falls silent. */
+  async load(): Promise<typeof GossipSession> {
     await this.list.recall();
-    const session = await GossipSession.open(
-      { hasIpv6: this.#config.hasIpv6, name, port: GOSSIP_PORT },
+    return (await import("./gossip-session.ts")).GossipSession; // not before traffic flows
+  }
+
+  /** As the host of that name. Traffic does not wait for it. */
+  async join(name: string, isSuccessor: boolean): Promise<void> {
+    const session = await (await this.load()).open(
+      { hasIpv6: this.#config.hasIpv6, name, port: GOSSIP_PORT, isSuccessor },
       {
         ...this.#deps,
         heartbeats: this.#heartbeats,
@@ -107,12 +111,11 @@ export class GossipPool {
   }
 
   /** Says nothing more, and no goodbye: a successor goes on as the same member. */
-  async pause(): Promise<void> {
+  handOver(): void {
     this.#deps.sendHeartbeats(undefined);
     this.#ports = undefined;
     this.#session?.stop();
     this.#session = undefined;
-    await this.list.flush();
   }
 
   /** Tells the others that no more traffic should come. */

@@ -15,6 +15,8 @@ import type { Pool } from "./pool-list.ts";
 import type { HeartbeatNews } from "./thread-messages.ts";
 
 export interface GossipConfig {
+  /** A predecessor keeps the port until this process serves. */
+  readonly isSuccessor?: boolean;
   /** As the server calls this member. */
   readonly name: string;
   readonly port: number;
@@ -35,6 +37,9 @@ export interface GossipDeps {
 
 /** The port is taken: how soon it is tried again. */
 const RETRY_MS = 500;
+/** The same while a predecessor may have it. Peers take a host for dead after about a second of silence. */
+const HANDOVER_RETRY_MS = 20;
+const HANDOVER_TRIES = 1_500;
 
 export class GossipSession {
   readonly #config: GossipConfig;
@@ -92,8 +97,12 @@ export class GossipSession {
       this.#startIfReady();
     } catch (cause) {
       const reason = cause instanceof Error ? cause.message : String(cause);
-      if (tries === 0) this.#deps.log.error("no part in the gossip pool for now", { reason });
-      this.#retry = this.#deps.timers.after(RETRY_MS, () => void this.#listen(tries + 1));
+      const quietTries = this.#config.isSuccessor === true ? HANDOVER_TRIES : 0;
+      if (tries === quietTries)
+        this.#deps.log.error("no part in the gossip pool for now", { reason });
+      if (this.#isStopped) return;
+      const afterMs = tries < quietTries ? HANDOVER_RETRY_MS : RETRY_MS;
+      this.#retry = this.#deps.timers.after(afterMs, () => void this.#listen(tries + 1));
     }
   }
 

@@ -201,10 +201,8 @@ inFull(
     sites.spawn("a", ["node", "-e", program], { uid: UID.client, log: "held" });
     const lines = (): string[] => sites.log("held").trim().split("\n");
     await eventually("the connections are open", () => lines().length === 8);
-    for (const hosts of [
-      ["g1", "g2"],
-      ["a", "b1", "b2"],
-    ] as const) {
+    sites.delayAgents();
+    for (const hosts of [["g1", "g2"], ["a"], ["b1"], ["b2"]] as const) {
       const old = await Promise.all(hosts.map((host) => sites.upgrade(host)));
       await eventually("the old processes end", () => !old.some(isRunning), 20_000);
     }

@@ -2,12 +2,14 @@
 // its two gateways, at public addresses. The config server is on the router, and takes HTTPS alone. Agents, apps and kernel are real.
 import { type ChildProcess, spawn } from "node:child_process";
 import {
+  chmodSync,
   chownSync,
   closeSync,
   existsSync,
   mkdirSync,
   openSync,
   readFileSync,
+  renameSync,
   writeFileSync,
 } from "node:fs";
 import { resolve } from "node:path";
@@ -100,6 +102,16 @@ export class Sites {
     const { code, stdout, stderr } = await this.#agent(host, "upgrade");
     if (code !== 0) throw new Error(`meshctl upgrade on ${host}: ${stderr}`);
     return Number(/pid (\d+)/.exec(stdout)?.[1]);
+  }
+
+  /** From now on a successor starts so late that gossip would give its host up. */
+  delayAgents(): void {
+    const [path = ""] = this.#meshctl;
+    if (this.#meshctl.length > 1) throw new Error("this needs dist/meshctl: run `npm run build`");
+    renameSync(path, `${path}-real`);
+    const script = `#!/bin/sh\n[ "$1" != agent ] || sleep 3\nexec ${path}-real "$@"\n`;
+    writeFileSync(path, script);
+    chmodSync(path, 0o755);
   }
 
   get directory(): string {
