@@ -113,6 +113,21 @@ test("unrelated changes and a jump of the server's clock leave the step pending"
   expect(await left("steady")).toEqual([true, true]);
 });
 
+test("a change that fits the mesh only with the step is refused, so it cannot block the undo", async () => {
+  const serving = (name: string, protocol: string) => {
+    const { spec, ...rest } = workload(name, uid++);
+    const services = [{ name: "contested", ports: [{ port: 82, protocol }] }];
+    return { ...rest, spec: { ...spec, services } };
+  };
+  await mesh.apply([serving("replaced", "HTTP")]);
+  const { id } = (await start("successor", 60_000, { remove: ["replaced"] })).body;
+  await report("db", id, "armed");
+  const applied = await mesh.ask("POST", "/v1/apply", { documents: [serving("rival", "TCP")] });
+  await undo(id);
+  expect((await latest())?.phase).toBe("undone");
+  expect(JSON.stringify(applied.body.error)).toContain("only with the pending step");
+});
+
 test("a host cannot aim other hosts' probes at an address that is not its own", async () => {
   const ports = [{ port: 80, service: "aimed", kind: "http" }];
   const { id } = (await start("aimed", 60_000, { ports })).body;

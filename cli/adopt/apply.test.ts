@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { meshctl } from "../../test/support/cli-terminal.ts";
 import type { ServerClient } from "../server-client.ts";
 import type { Terminal } from "../terminal.ts";
 import { applySteps } from "./apply.ts";
@@ -29,4 +30,11 @@ test("--yes grants an account that another host holds only if the operator names
     "warning: new would get the account default/vault, which is used by host old",
   ]);
   await expect(apply("vault")).rejects.toThrow("the step begins");
+});
+
+test("--share-accounts is refused where it would limit nothing", async () => {
+  for (const more of [[], ["--yes", "-f", "mesh.yaml"]]) {
+    const { err } = await meshctl(["adopt", "--apply", "--share-accounts", "vault", ...more]);
+    expect(err).toContain("--share-accounts has no effect");
+  }
 });

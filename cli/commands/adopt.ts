@@ -176,6 +176,8 @@ async function apply(around: Surroundings, given: Given): Promise<void> {
     throw usage("--confirm-within must be from 10s to 1h");
   if (watchMs * 2 > withinMs)
     throw usage("--watch must be at most half of --confirm-within", "raise --confirm-within");
+  if (given.shareAccounts !== undefined && (given.yes !== true || given.filename.length > 0))
+    throw usage("--share-accounts has no effect without --yes, or with -f", "leave it out");
   const { applySteps } = await import("../adopt/apply.ts");
   await applySteps(clientOf(around, given), around.terminal, {
     ...{ files: given.filename, withinMs, watchMs, ignoresTraffic: given.ignoreTraffic === true },

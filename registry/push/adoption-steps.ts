@@ -120,6 +120,17 @@ export function undoForEdit(
   return edited && undone(host, [`${who} changed ${titleOf(edited)} during the step`]);
 }
 
+/** The undo that must remain possible after this change. Undefined: no step is applied, or the change edits no resource, or it ends the step. */
+export function laterUndo(
+  { hosts }: MeshState,
+  { put, remove, putHosts }: Omit<StepChange, "what">,
+): StepChange | undefined {
+  const host = pendingIn(hosts);
+  if (host === undefined || host.step.phase === "preparing") return undefined;
+  const isEnded = putHosts.some(({ name }) => name === host.name);
+  return isEnded || put.length + remove.length === 0 ? undefined : undone(host, []);
+}
+
 function concerns(document: ResourceDocument, { put, remove, content }: StepRecord): boolean {
   const { kind, metadata, spec } = document;
   if (content === undefined) return kind !== "Rollout";

@@ -26,7 +26,7 @@ import type {
 } from "../store/store.ts";
 import { keyOf, keyText } from "../store/store.ts";
 import { removedForAbsence } from "./absent-removals.ts";
-import { undoForEdit } from "./adoption-steps.ts";
+import { laterUndo, undoForEdit } from "./adoption-steps.ts";
 import { Candidates, withAllWorkloads } from "./candidates.ts";
 import { ChangeTrials } from "./change-trial.ts";
 import type { Candidate } from "./check-compiles.ts";
@@ -325,6 +325,8 @@ export class Mesh {
       const whole = withStepUndone(state, computed.value, by.who);
       const planned = await this.#plan(state, whole);
       if (!planned.ok) return planned;
+      const blocked = await this.#blocksUndo(state, whole);
+      if (blocked !== undefined) return err(blocked);
       const { candidate, warnings, adopt } = planned.value;
       const { change, results } = whole;
       const isEmpty = change.what.length === 0;
@@ -350,6 +352,20 @@ export class Mesh {
       return done;
     }
     return err({ code: "conflict", problems: [] });
+  }
+
+  /** A change must also fit the mesh without the pending step. Otherwise the server would refuse that step's undo. */
+  async #blocksUndo(state: MeshState, computed: Computed): Promise<Refusal | undefined> {
+    const { change } = computed;
+    const undo = laterUndo(state, change);
+    if (undo === undefined) return undefined;
+    const putHosts = [...change.putHosts, ...undo.putHosts];
+    const planned = await this.#plan(state, { ...computed, change: { ...change, putHosts } });
+    if (planned.ok) return undefined;
+    const reason =
+      "this change fits the mesh only with the pending step of `meshctl adopt --apply`: repeat it when the step is kept";
+    const { code, problems } = planned.error;
+    return { code, problems: [{ path: "", reason, severity: "error" }, ...problems] };
   }
 
   /** What the mesh would be, or why it may not be that. */
@@ -467,7 +483,7 @@ export function checkDocuments(values: readonly unknown[]): {
   return { documents: [...documents.values()], problems };
 }
 
-/** A change of resources also undoes the pending step of `meshctl adopt`. */
+/** A change that concerns the pending step of `meshctl adopt` also undoes that step. */
 function withStepUndone(state: MeshState, computed: Computed, who: string): Computed {
   const { change, problems } = computed;
   const undo = undoForEdit(state, change, who);
