@@ -1,10 +1,12 @@
 // `meshctl audit` and its export against a real server.
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
 import { appendFileSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { meshctl as runMeshctl } from "../test/support/cli-terminal.ts";
 import { ReportingMesh } from "../test/support/reporting-mesh.ts";
+import { CommandFailure } from "./failure.ts";
+import { ServerClient } from "./server-client.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-audit-"));
 const env = { IRONMESH_CONFIG: join(directory, "contexts.json") };
@@ -140,4 +142,19 @@ test("churn of hosts evicts no operator's record, and the export reports the los
     ["versions 163 to 165"],
   ]);
   expect((await meshctl("audit", "--match", applied)).out.split(applied)).toHaveLength(3);
+});
+
+test("an export that loses the server reports the gaps that its cursor has passed", async () => {
+  const pages = spyOn(ServerClient.prototype, "auditPage")
+    .mockResolvedValueOnce({
+      records: [],
+      cursor: "0.9",
+      isLast: false,
+      missing: [[2, 8]],
+      wholeFrom: 9,
+    })
+    .mockImplementationOnce(() => Promise.reject(new CommandFailure("the server is gone")));
+  const { err } = await meshctl("audit", "export", "--after", "0.1");
+  pages.mockRestore();
+  expect(err).toContain("versions 2 to 8");
 });

@@ -70,7 +70,10 @@ async function exportAudit(around: Surroundings, options: ExportOptions): Promis
   let [cursor, count] = [first, 0];
   const gaps = new Gaps(around, first !== undefined);
   for (let isLast = false; !isLast; ) {
-    const page = await client.auditPage(cursor);
+    const page = await client.auditPage(cursor).catch((cause: unknown) => {
+      gaps.end(); // the saved cursor is already past these gaps, so the next run cannot report them
+      throw cause;
+    });
     const lines = [...head, ...page.records.map(format === "csv" ? csvLine : jsonLine)];
     if (file !== undefined) append(file, lines, page.cursor);
     else if (lines.length > 0) terminal.out(lines.join("\n"));

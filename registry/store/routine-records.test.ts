@@ -1,0 +1,14 @@
+import { expect, test } from "bun:test";
+import { LOCAL_OPERATOR } from "../http/only-operators.ts";
+import { isRoutine } from "./routine-records.ts";
+
+test.each([
+  [LOCAL_OPERATOR, "apply AuthorizationPolicy shop/x", false],
+  [LOCAL_OPERATOR, "join host web-1", true],
+  ["server/absence", "remove host web-1: away", true],
+  ["rollout", "Rollout shop/next: step 2", true],
+  ["rollout", "delete Rollout shop/next", false],
+  ["ann", "Rollout shop/next: aborted", false],
+])("%s: `%s` is routine: %p", (who, line, expected) => {
+  expect(isRoutine({ who, what: [line] })).toBe(expected);
+});
