@@ -11,6 +11,7 @@ import {
 } from "../../agent/api/upgrades.ts";
 import { meshctl } from "../../test/support/cli-terminal.ts";
 import { ReportingMesh } from "../../test/support/reporting-mesh.ts";
+import { Refusal } from "../server-client.ts";
 import { type CanaryPlan, runCanary } from "./canary.ts";
 import { severalServers } from "./several-servers.ts";
 import { findRises } from "./verdict.ts";
@@ -163,6 +164,17 @@ test("an upgrade reaches and judges the hosts of several servers, also one that 
   expect(failed).toEqual([expect.stringContaining("b: inbound calls"), "kept,old,old"]);
   const twice = await upgrade({}, {}, [0, 1, 1]);
   expect(twice).toEqual([expect.stringContaining("name each server once"), "old,old,old"]);
+});
+
+test("a start that every server refuses ends the upgrade with that refusal", async () => {
+  const refusal = new Refusal({ code: "forbidden", message: "this needs the role admin" });
+  const server = {
+    orderUpgrades: () => Promise.reject(refusal),
+  } as unknown as CanaryDeps["client"];
+  const send = (order: UpgradeOrder) =>
+    severalServers([server, server]).orderUpgrades({ orders: [{ host: "a", order }] });
+  await expect(send({ action: "try", build: "2", trialSeconds: 60 })).rejects.toBe(refusal);
+  expect((await send({ action: "revert" })).hosts).toMatchObject([{ error: refusal.message }]);
 });
 
 test("--dry-run changes nothing, and --only-canaries stops after one wave", async () => {

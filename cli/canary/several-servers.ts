@@ -6,6 +6,7 @@ import {
   type UpgradesRequest,
 } from "../../agent/api/upgrades.ts";
 import { CommandFailure, usage } from "../failure.ts";
+import { Refusal } from "../server-client.ts";
 import type { CanaryDeps } from "./wave-trial.ts";
 
 type Client = CanaryDeps["client"];
@@ -40,20 +41,29 @@ async function relay(servers: readonly Client[], orders: Orders): Promise<HostUp
   const located = locate(servers, await Promise.all(servers.map((one) => send(one, reports))));
   const serverOf = new Map(located.map(({ answer, server }) => [answer.host, server]));
   const changes = orders.filter(({ order }) => order.action !== "report");
+  const refusals: Refusal[] = [];
   const done = await Promise.all(
     [...Map.groupBy(changes, ({ host }) => serverOf.get(host))].map(([server, some]) =>
-      server === undefined ? [] : send(server, some),
+      server === undefined ? [] : send(server, some, refusals),
     ),
   );
+  // A start that all servers refuse has changed nothing, so the wave needs no revert.
+  if (changes[0]?.order.action === "try" && refusals.length === done.length) throw refusals[0];
   const answers = [...located.map(({ answer }) => answer), ...done.flat()];
   return [...new Map(answers.map((one) => [one.host, one])).values()];
 }
 
-async function send(server: Client, orders: Orders): Promise<readonly HostUpgrade[]> {
+/** Adds the server's refusal to `refusals`. */
+async function send(
+  server: Client,
+  orders: Orders,
+  refusals: Refusal[] = [],
+): Promise<readonly HostUpgrade[]> {
   try {
     return (await server.orderUpgrades({ orders })).hosts;
   } catch (cause) {
     if (!(cause instanceof CommandFailure)) throw cause;
+    if (cause instanceof Refusal) refusals.push(cause);
     return orders.map(({ host }) => ({ host, services: [], error: cause.message }));
   }
 }
