@@ -144,9 +144,12 @@ export class ServerClient {
     return this.#call("GET", `/v1/resources${query && `?${query}`}`);
   }
 
-  delete({ apiVersion, kind, metadata }: Omit<ResourceDocument, "spec">): Promise<DeleteResponse> {
+  delete(
+    { apiVersion, kind, metadata }: Omit<ResourceDocument, "spec">,
+    isForced = false,
+  ): Promise<DeleteResponse> {
     const parts = [apiVersion, kind, metadata.namespace, metadata.name].map(encodeURIComponent);
-    return this.#call("DELETE", `/v1/resources/${parts.join("/")}`);
+    return this.#call("DELETE", `/v1/resources/${parts.join("/")}${isForced ? "?force=1" : ""}`);
   }
 
   createToken(request: TokenRequest): Promise<TokenResponse> {

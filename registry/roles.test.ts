@@ -181,6 +181,9 @@ test("an admin takes a gateway's host from a writer's route only by force", asyn
   const path = "/v1/resources/networking.istio.io%2Fv1/Gateway/edge/door";
   expect(await mesh.ask("DELETE", path)).toMatchObject(refusal);
   expect((await mesh.ask("POST", "/v1/apply?force=1", opened)).status).toBe(200);
+  await mesh.ask("POST", "/v1/apply", gateway("shop/a.example.com"));
+  expect((await as(writer, "DELETE", `${path}?force=1`)).status).toBe(403);
+  expect((await mesh.ask("DELETE", `${path}?force=1`)).status).toBe(200);
 });
 
 test("changed roles hold at once, and a replaced token keeps its roles", async () => {

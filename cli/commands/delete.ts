@@ -18,6 +18,7 @@ import {
 interface DeleteOptions extends FileOptions, ServerOptions {
   readonly namespace: string;
   readonly ignoreNotFound?: true;
+  readonly force?: true;
 }
 type Target = Omit<ResourceDocument, "spec">;
 
@@ -30,6 +31,7 @@ export const addDelete: AddCommand = (program, around) => {
     .argument("[name]")
     .option("-n, --namespace <name>", "its namespace", DEFAULT_NAMESPACE)
     .option("--ignore-not-found", "what is not there is as good as removed")
+    .option("--force", "remove it although a writer's resource would then exceed its role")
     .action((kind: string | undefined, name: string | undefined, options: DeleteOptions) =>
       remove(around, kind, name, options),
     );
@@ -47,7 +49,7 @@ async function remove(
   const client = clientOf(around, options);
   for (const target of targets) {
     try {
-      await client.delete(target);
+      await client.delete(target, options.force === true);
       around.terminal.out(`${titleOf(target)} deleted`);
     } catch (error) {
       const isGone = error instanceof Refusal && error.code === "not_found";

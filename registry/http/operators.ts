@@ -146,11 +146,10 @@ function resourceRoutes(deps: OperatorRoutesDeps) {
       return c.json({ version, resources: chosen } satisfies ListResponse);
     })
     .delete("/v1/resources/:apiVersion/:kind/:namespace/:name", async (c) => {
-      const removed = await mesh.remove(
-        c.req.param(),
-        c.get("operator"),
-        await checkFor(c.get("roles"), deps),
-      );
+      const roles = c.get("roles");
+      const isUnchecked = isAdmin(roles) && c.req.query("force") === "1";
+      const check = isUnchecked ? undefined : await checkFor(roles, deps);
+      const removed = await mesh.remove(c.req.param(), c.get("operator"), check);
       if (!removed.ok) return refuseChange(c, removed.error);
       const { epoch, version } = removed.value;
       return c.json({ epoch, version } satisfies DeleteResponse);
@@ -234,8 +233,7 @@ function closedAt({ latest }: Hub, host: string): Pick<HostStatus, "closed"> {
 }
 
 const EXCEEDS = "nothing was changed: resources that writers control depend on it";
-const EDIT_OR_FORCE =
-  "change or delete those resources first; `meshctl apply --force` skips this check";
+const EDIT_OR_FORCE = "change or delete those resources first, or skip this check with --force";
 const UPGRADE_OR_FORCE =
   "upgrade those agents, or store it with `meshctl apply --force`: what they cannot enforce they then refuse";
 

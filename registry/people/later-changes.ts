@@ -1,11 +1,11 @@
 // Keeps the rules for writers true after they wrote. An admin's change of a Gateway, a Workload or a ServiceEntry can give a writer's
 // stored route a meaning that the writer could not have written. Pure.
-import { kindOf, refOf, titleOf } from "../../agent/api/resource.ts";
+import { refOf, titleOf } from "../../agent/api/resource.ts";
 import { writerOf } from "../../agent/api/roles.ts";
 import type { ResourceDocument } from "../../agent/api/session.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import type { EditCheck } from "../push/edits.ts";
-import { NamespaceView, SHARING_KINDS } from "./namespace-view.ts";
+import { NamespaceView, sharedBy } from "./namespace-view.ts";
 import { PROBLEMS_MAX, specExcesses } from "./writer-rules.ts";
 
 /**
@@ -15,7 +15,7 @@ import { PROBLEMS_MAX, specExcesses } from "./writer-rules.ts";
 export const laterCheck =
   (written: ReadonlySet<string>): EditCheck =>
   (edits, documents) => {
-    if (!edits.some(({ subject }) => SHARING_KINDS.includes(kindOf(subject)))) return [];
+    if (edits.every(({ before, after }) => sharedBy(before) === sharedBy(after))) return [];
     const edited = new Set(edits.map(({ subject }) => refOf(subject)));
     const untouched = documents.filter((one) => !edited.has(refOf(one)));
     const before = NamespaceView.forStored(documents);

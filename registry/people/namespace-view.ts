@@ -27,14 +27,19 @@ export interface ServerHost {
   readonly namespace: string | undefined;
 }
 
-/** The kinds by which admins give services and hosts to a namespace. */
-export const SHARING_KINDS = [
-  "Workload",
-  "TaskWorkload",
-  "ServiceEntry",
-  "Gateway",
-  "KubernetesGateway",
-];
+/** The part of a resource by which admins give services and hosts to a namespace, as text. Empty: the resource gives none. */
+export function sharedBy(document: ResourceDocument | undefined): string {
+  if (document === undefined) return "";
+  const kind = kindOf(document);
+  if (kind === "Workload" || kind === "TaskWorkload") return serviceNamesOf(document).join();
+  const isSharing = ["ServiceEntry", "Gateway", "KubernetesGateway"].includes(kind);
+  return isSharing ? JSON.stringify(document.spec) : "";
+}
+
+function serviceNamesOf(document: ResourceDocument): readonly string[] {
+  const read = document.kind === "Workload" ? readWorkload : readTaskWorkload;
+  return (read(document).services ?? []).map(({ name }) => name);
+}
 
 interface MeshIndex {
   readonly byKind: ReadonlyMap<string, readonly ResourceDocument[]>;
@@ -145,8 +150,7 @@ function indexOf(documents: readonly ResourceDocument[]): MeshIndex {
   const all = (kind: string) => byKind.get(kind) ?? [];
   const declared = [...all("Workload"), ...all("TaskWorkload")].flatMap((document) => {
     const { namespace } = document.metadata;
-    const read = document.kind === "Workload" ? readWorkload : readTaskWorkload;
-    return (read(document).services ?? []).map(({ name }) => ({
+    return serviceNamesOf(document).map((name) => ({
       ...{ name, namespace },
       host: meshHost(name, namespace),
     }));
