@@ -1,10 +1,11 @@
 // From a stored state to the mesh that agents would get: derived Workloads, the catalog and the units.
 // Each step reuses what it made for an unchanged document or host, and finds that by the object's identity.
-import { isDeepStrictEqual } from "node:util";
+
 import { refOf } from "../../agent/api/resource.ts";
 import type { MeshSettings, ResourceDocument } from "../../agent/api/session.ts";
 import type { Clock } from "../../agent/base/clock.ts";
 import { ok, type Problem, type Result } from "../../agent/base/result.ts";
+import { isSameJson } from "../../agent/base/same-json.ts";
 import type { Catalog } from "../catalog/catalog.ts";
 import type { MeshState } from "../store/store.ts";
 import { withPendingStep } from "./adoption-steps.ts";
@@ -52,7 +53,7 @@ export class Candidates {
       known?.state.epoch === stored.epoch &&
       known.state.version === stored.version &&
       // Secrets can change without a version.
-      isDeepStrictEqual(known.state.secrets, stored.secrets);
+      isSameJson(known.state.secrets, stored.secrets);
     return isKnown ? ok(known) : this.make(stored);
   }
 
@@ -86,7 +87,7 @@ export class Candidates {
       if (rows.has(row)) return row;
       const ref = refOf(row.document);
       const known = this.#derived.get(ref);
-      const document = known && isDeepStrictEqual(known, row.document) ? known : row.document;
+      const document = known && isSameJson(known, row.document) ? known : row.document;
       derived.set(ref, document);
       return { ...row, document };
     });

@@ -7,6 +7,7 @@ import { PortBook, SLOTS_PER_BLOCK, SlotBook } from "../../agent/policy/compile/
 import { type CompileInput, compile } from "../../agent/policy/compile/compile.ts";
 import type { CatalogView } from "../catalog/catalog.ts";
 import type { MeshState } from "../store/store.ts";
+import { isLocal, isLocalProblem, outlooksOf } from "./host-outlooks.ts";
 import type { Slice } from "./trial-slice.ts";
 import type { Publication } from "./units.ts";
 
@@ -36,17 +37,24 @@ export interface Trial {
 /** Services and documents that a trial compiles before it lets the event loop answer pings. */
 const ITEMS_PER_TURN_MAX = 2_000;
 
+/** Beyond this many services, one host of each outlook is compiled with them, and the others only with their own Workloads and policies. */
+const FEW_SERVICES_MAX = 200;
+
 /** Without a slice it compiles all that each host is sent. */
 export async function trialOf(
   candidate: Candidate,
   hosts: readonly string[],
   slice?: Slice,
+  fewServicesMax = FEW_SERVICES_MAX,
 ): Promise<Trial> {
   const found = new Map<string, Problem>();
   const slotCounts = new Map<string, number>();
   const { catalog, publication } = candidate;
   const services = slice ? catalog.services.filter(slice.hasService) : catalog.services;
   const shared = slice?.sharedOf(publication.sharedDocuments) ?? publication.sharedDocuments;
+  const outlookOf =
+    services.length > fewServicesMax ? outlooksOf(publication) : (host: string) => host;
+  const slotsOfOutlook = new Map<string, number>();
   let items = 0;
   for (const name of hosts) {
     if (items > ITEMS_PER_TURN_MAX) {
@@ -54,11 +62,19 @@ export async function trialOf(
       items = 0;
     }
     const all = [...shared, ...publication.scopedDocumentsFor(name)];
-    const resources = slice?.documentsOf(all) ?? all;
-    items += services.length + resources.length;
-    const { problems, slotCount } = trialOn(candidate, name, { resources, services });
-    for (const problem of problems) found.set(problemKey(problem), problem);
-    slotCounts.set(name, slotCount);
+    const documents = slice?.documentsOf(all) ?? all;
+    const outlook = outlookOf(name);
+    const common = slotsOfOutlook.get(outlook);
+    const part =
+      common === undefined
+        ? { resources: documents, services }
+        : { resources: documents.filter(isLocal), services: [] };
+    items += part.services.length + part.resources.length;
+    const { problems, slotCount } = trialOn(candidate, name, part);
+    for (const problem of problems.filter((one) => common === undefined || isLocalProblem(one)))
+      found.set(problemKey(problem), problem);
+    slotsOfOutlook.set(outlook, common ?? slotCount);
+    slotCounts.set(name, (common ?? 0) + slotCount);
   }
   return { problems: [...found.values()], slotCounts };
 }
@@ -77,7 +93,7 @@ export function trialOn(
     host: { name, addresses: state.hosts.find((host) => host.name === name)?.addresses ?? [] },
     resources: part?.resources ?? publication.documentsFor(name),
     services: part?.services ?? catalog.services,
-    endpoints: catalog.endpoints,
+    endpoints: part?.services.length === 0 ? new Map() : catalog.endpoints,
     slots,
     ports: new PortBook().draft(),
   });

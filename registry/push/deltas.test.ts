@@ -135,3 +135,13 @@ test("two Workloads with the same processes are refused on the last of many host
   const refused = await world.apply([workload("shop/wide", many, 2039)]);
   expect(JSON.stringify(refused)).toContain("too, on host far-39");
 });
+
+test("a rule is refused when a later change makes it apply, and it is wrong", async () => {
+  const tls = [{ match: [{ sniHosts: ["web"] }], route: [{ destination: { host: "vault" } }] }];
+  await apply(
+    documentOf("networking.istio.io/v1/VirtualService", "shop/x", { hosts: ["vault"], tls }),
+  );
+  const services = [{ name: "vault", ports: [{ port: 443, protocol: "TLS" }] }];
+  const refused = await world.apply([workload("shop/vault", ["a"], 1002, { services })]);
+  expect(JSON.stringify(refused)).toContain("within none of this resource's hosts");
+});

@@ -6,14 +6,16 @@ import { SeededRandom } from "../../agent/base/clock.ts";
 import type { Problem, Result } from "../../agent/base/result.ts";
 import { ANNOUNCED } from "../../agent/policy/closed/enforced-fields.ts";
 import { documentOf, fillerOf, PushedAgent, PushedMesh } from "../../test/support/pushed-mesh.ts";
+import { EmbeddedCatalog } from "../catalog/embedded.ts";
 import { SqliteStore } from "../store/sqlite.ts";
 import { keyOf, type Store } from "../store/store.ts";
-import { problemKey } from "./check-compiles.ts";
+import { Candidates } from "./candidates.ts";
+import { problemKey, trialOf } from "./check-compiles.ts";
 import { configured, granted, moved, readyWith } from "./host-changes.ts";
 
 const isFullTier = process.env["IRONMESH_TIER"] === "full";
 const SEEDS = Number(process.env["SEEDS"] ?? (isFullTier ? 6 : 1));
-const STEPS = isFullTier ? 150 : 50;
+const STEPS = isFullTier ? 80 : 30;
 const HOSTS = ["h0", "h1", "h2", "h3"];
 const SPACES = ["shop", "bank"];
 const APPS = ["cart", "pay", "web"];
@@ -50,7 +52,7 @@ function randomDocument({ pick, some }: Dice) {
           { hostSelector: { matchLabels: { zone: pick("a", "b") } } },
         ),
         serviceAccount: "app",
-        process: { uid: pick(1001, 1002, 1003, 1004, 1005, 1006, 1007) },
+        process: { uid: pick(1001, 1002) },
         services: [
           {
             name: app,
@@ -58,7 +60,7 @@ function randomDocument({ pick, some }: Dice) {
               {
                 port: 80,
                 targetPort: 8000 + APPS.indexOf(app),
-                protocol: pick("HTTP", "HTTP", "TLS"),
+                protocol: pick("HTTP", "TLS"),
               },
             ],
           },
@@ -164,6 +166,32 @@ async function change(world: PushedMesh, oracle: PushedMesh, dice: Dice): Promis
   return false;
 }
 
+/** One host for each outlook finds the same problems as all hosts, and needs no fewer counters. */
+async function compareOutlooks({ mesh, hub, clock, store }: PushedMesh): Promise<void> {
+  const deps = { catalog: new EmbeddedCatalog(), forms: hub.forms, clock };
+  const made = new Candidates(mesh.settings, deps).make(await store.state());
+  if (!made.ok) throw new Error("the stored state has no catalog");
+  const [all, some] = [
+    await trialOf(made.value, HOSTS),
+    await trialOf(made.value, HOSTS, undefined, 0),
+  ];
+  expect(some.problems.map(problemKey).sort()).toEqual(all.problems.map(problemKey).sort());
+  for (const [host, count] of all.slotCounts)
+    expect(some.slotCounts.get(host)).toBeGreaterThanOrEqual(count);
+}
+
+function compareUnits(world: PushedMesh, oracle: PushedMesh, agents: readonly PushedAgent[]): void {
+  for (const { host, running, faults } of agents) {
+    oracle.hub.forms.hear(host, ANNOUNCED);
+    const units = oracle.hub.latest?.unitsFor(host).map(({ hash }) => hash) ?? [];
+    expect(world.hub.latest?.unitsFor(host).map(({ hash }) => hash)).toEqual(units);
+    const status = world.hub.statuses().find((one) => one.host === host);
+    expect(faults).toEqual([]);
+    if (status?.nack !== undefined) continue;
+    expect([status?.acked, running.units]).toEqual([oracle.hub.latest?.position, units]);
+  }
+}
+
 for (let seed = 1; seed <= SEEDS; seed++)
   test(`verdicts, units and agents' versions equal those of a server that starts from nothing (seed ${seed})`, async () => {
     const dice = new Dice(seed);
@@ -172,6 +200,7 @@ for (let seed = 1; seed <= SEEDS; seed++)
     const world = new PushedMesh(new SqliteStore(config));
     await world.mesh.open();
     for (const [i, host] of HOSTS.entries()) await world.join(host, ACCOUNTS, `10.0.0.${i + 1}`);
+    for (let i = 0; i < 20; i++) await world.apply([randomDocument(dice)]);
     expect((await world.apply([fillerOf(101)])).ok).toBe(true);
     const agents = HOSTS.map((host, i) => new PushedAgent(host, { isFlat: i === 3 }));
     for (const agent of agents) agent.connect(world.hub);
@@ -187,15 +216,8 @@ for (let seed = 1; seed <= SEEDS; seed++)
       await world.settle();
       odd.isRefusing = false;
       oracle = await fromNothing(world);
-      for (const { host, running, faults } of agents) {
-        oracle.hub.forms.hear(host, ANNOUNCED);
-        const units = oracle.hub.latest?.unitsFor(host).map(({ hash }) => hash) ?? [];
-        expect(world.hub.latest?.unitsFor(host).map(({ hash }) => hash)).toEqual(units);
-        const status = world.hub.statuses().find((one) => one.host === host);
-        expect(faults).toEqual([]);
-        if (status?.nack !== undefined) continue;
-        expect([status?.acked, running.units]).toEqual([oracle.hub.latest?.position, units]);
-      }
+      if (step % 8 === 7) await compareOutlooks(oracle);
+      compareUnits(world, oracle, agents);
     }
     expect(refusals).toBeGreaterThan(0);
     const cached = await world.store.state();

@@ -1,7 +1,7 @@
 // The part of a mesh that a change can affect, so that the trial compile need not cover the rest.
 // Rules find services and each other by name. The slice follows every word of a rule that could be such a name, and so errs towards too much.
 // A change that can affect all services has no slice.
-import { isDeepStrictEqual } from "node:util";
+
 import {
   canonicalJson,
   kindOf,
@@ -10,17 +10,18 @@ import {
   titleOf,
 } from "../../agent/api/resource.ts";
 import type { CatalogService, ResourceDocument } from "../../agent/api/session.ts";
+import { isSameJson } from "../../agent/base/same-json.ts";
 import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../../agent/policy/compile/books.ts";
 import { type Labels, labelsHold } from "../../agent/policy/labels.ts";
 import type { Publication, ScopedUnit } from "./units.ts";
 
 /** Kinds that apply to the services they name. */
-const ROUTING: ReadonlySet<string> = new Set([
+export const ROUTING: ReadonlySet<string> = new Set([
   ...["VirtualService", "DestinationRule", "ServiceEntry", "Rollout", "BackendTLSPolicy"],
   ...["HTTPRoute", "GRPCRoute", "TCPRoute", "TLSRoute", "UDPRoute"],
 ]);
 /** Kinds that apply to the Workloads they select. */
-const GUARDING: ReadonlySet<string> = new Set([
+export const GUARDING: ReadonlySet<string> = new Set([
   ...["AuthorizationPolicy", "PeerAuthentication", "RequestAuthentication"],
   ...["RateLimit", "ConcurrencyLimit", "ProxyConfig"],
 ]);
@@ -114,7 +115,15 @@ function follow(
   const delegates = new Set(allWords(direct.filter((one) => wordsOf(one).has(DELEGATE))));
   const rules = [...direct, ...routing.filter((one) => delegates.has(nameOf(one)))];
   const reached = [...names, ...allWords(rules)].filter((word) => known.has(word));
-  return { labels: new Set([...touched, ...reached]), rules: new Set(rules) };
+  // Some warnings are about a namespace. An unchanged service of it shows that they are not new.
+  const hosts = new Set(changed.map(({ service }) => service));
+  const spaces = new Set(
+    services.filter(({ host }) => hosts.has(host)).map((one) => one.namespace),
+  );
+  const witnesses = services
+    .filter(({ host, namespace }) => !hosts.has(host) && spaces.delete(namespace))
+    .map(({ host }) => labelOf(host));
+  return { labels: new Set([...touched, ...reached, ...witnesses]), rules: new Set(rules) };
 }
 
 /** One host for each way in which hosts can differ with respect to the change. */
@@ -134,7 +143,7 @@ function hostsOf(
     one.kind === "Workload" ? readWorkload(one).hosts : [],
   );
   const moved = [...new Set(named)].filter(
-    (host) => !isDeepStrictEqual(withoutHosts(before, host), withoutHosts(after, host)),
+    (host) => !isSameJson(withoutHosts(before, host), withoutHosts(after, host)),
   );
   const guards = documents.filter(({ kind }) => GUARDING.has(kind));
   const spaces = new Set([...rules].flatMap((one) => [namespaceOf(one), ...wordsOf(one)]));
@@ -150,6 +159,7 @@ function hostsOf(
   const crowded = moved.filter((host) => isCrowded(after.workloadsOn(host)));
   const all = [
     ...distinct(crowded, titleOf),
+    ...crowded.filter((host) => sample.includes(host)),
     ...distinct(moved, titleOf),
     ...distinct(sample, roleOf),
   ];
@@ -165,7 +175,7 @@ const isCrowded = (workloads: readonly ResourceDocument[]): boolean =>
   workloads.length > WORKLOADS_PER_HOST_MAX ||
   new Set(workloads.map((one) => canonicalJson(readWorkload(one).process))).size < workloads.length;
 
-const isGateway = (workload: ResourceDocument): boolean =>
+export const isGateway = (workload: ResourceDocument): boolean =>
   readWorkload(workload).process.agent === true;
 
 function selects({ spec }: ResourceDocument, workload: ResourceDocument): boolean {
@@ -178,7 +188,7 @@ const appliesTo = (policy: ResourceDocument, workload: ResourceDocument): boolea
   selects(policy, workload);
 
 /** The rule names services by a wildcard, or picks their endpoints or callers by labels. */
-function isWide({ spec }: ResourceDocument): boolean {
+export function isWide({ spec }: ResourceDocument): boolean {
   const { host, hosts, workloadSelector } = spec as {
     readonly host?: string;
     readonly hosts?: readonly string[];

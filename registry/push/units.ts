@@ -1,7 +1,6 @@
 // From the mesh's state to what each host is sent: units addressed by the SHA-256 of their canonical JSON, each with the
 // hosts it concerns. Units are kept from one version to the next, so only changed ones are serialized and hashed.
 import { createHash } from "node:crypto";
-import { isDeepStrictEqual } from "node:util";
 import { canonicalJson, readWorkload } from "../../agent/api/resource.ts";
 import type { AuthorizationPolicySpec } from "../../agent/api/security.ts";
 import type {
@@ -14,6 +13,7 @@ import type {
   UnitBody,
 } from "../../agent/api/session.ts";
 import { addTo } from "../../agent/base/add-to.ts";
+import { isSameJson } from "../../agent/base/same-json.ts";
 import type { Vocabulary } from "../../agent/policy/closed/document-reader.ts";
 import type { CatalogView } from "../catalog/catalog.ts";
 import type { HostRecord, MeshState, Position } from "../store/store.ts";
@@ -347,8 +347,8 @@ export class UnitBook {
   #ofService(service: CatalogService, endpoints: readonly CatalogEndpoint[]): ServiceUnits {
     const { host } = service;
     const known = this.#ofServices.get(host);
-    const isSame = known !== undefined && isDeepStrictEqual(known.service, service);
-    const hasSame = known !== undefined && isDeepStrictEqual(known.endpoints, endpoints);
+    const isSame = known !== undefined && isSameJson(known.service, service);
+    const hasSame = known !== undefined && isSameJson(known.endpoints, endpoints);
     if (isSame && hasSame) return known;
     const scoped = (body: UnitBody) => ({ unit: unitOf(body), scope: ALL, service: host });
     const made = {
