@@ -1,10 +1,12 @@
 // `meshctl server`: options in, a running config server out, until SIGTERM or SIGINT.
+
 import { existsSync } from "node:fs";
 import { SERVER_GOSSIP_PORT } from "../agent/api/gossip.ts";
 import { SERVER_PORT } from "../agent/api/session.ts";
 import { LineLog, type LogLevel } from "../agent/base/log.ts";
 import { ServiceLife } from "../agent/control/service-life.ts";
 import { systemClock, systemTimers } from "../agent/os/clock.ts";
+import { collectOnGrowth } from "../agent/os/memory.ts";
 import { Notifier, openServiceManager } from "../agent/os/notify.ts";
 import { startRegistry } from "./registry.ts";
 import type { Moved } from "./store/migrate.ts";
@@ -65,6 +67,7 @@ export async function runServer(options: ServerOptions): Promise<number> {
     },
     { clock, timers: systemTimers(), log },
   );
+  const collections = collectOnGrowth(systemTimers());
   const newOperator = `none here; as root: meshctl operator create NAME --state-dir ${options.stateDir}`;
   process.stdout.write(
     [
@@ -85,6 +88,7 @@ export async function runServer(options: ServerOptions): Promise<number> {
   await stopped;
   log.info("server stopping");
   life.stopping(STOP_MAX_MS);
+  collections.cancel();
   await registry.close();
   life.end();
   return 0;

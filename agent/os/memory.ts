@@ -65,6 +65,24 @@ export function collectWhenWorthIt(loop: { events: number }): void {
   collectGarbage();
 }
 
+const GROWTH_LOOK_MS = 2_000;
+const GROWTH_BYTES_MAX = 48 << 20;
+
+/** Collects whenever the process has grown by 48 MiB, or by a quarter if that is more. A burst leaves garbage that an idle runtime would keep. */
+export function collectOnGrowth(timers: Timers): Timer {
+  let lowBytes = process.memoryUsage.rss();
+  const look = (): void => {
+    const bytes = process.memoryUsage.rss();
+    const hasGrown = bytes - lowBytes > Math.max(GROWTH_BYTES_MAX, lowBytes / 4);
+    if (hasGrown) collectGarbage();
+    // The allocator returns freed pages later, so the next looks find the new low.
+    lowBytes = hasGrown ? bytes : Math.min(lowBytes, bytes);
+    timer = timers.after(GROWTH_LOOK_MS, look);
+  };
+  let timer = timers.after(GROWTH_LOOK_MS, look);
+  return { cancel: () => timer.cancel() };
+}
+
 /** Makes the kernel kill this process before the serving agent when memory runs out (proc_pid_oom_score_adj(5)). False: /proc refuses. */
 export function offerToOomKiller(): boolean {
   try {
