@@ -173,7 +173,11 @@ export function changedPlaces(
   const [old, now] = [before.parts?.table, after.parts?.table];
   if (old === undefined || now === undefined || old.dictionary !== now.dictionary) return undefined;
   const changed = [snapshotOf(before, idsOf(old, now)), snapshotOf(after, idsOf(now, old))];
-  const keys = [...new Set(changed.flatMap(placeKeysOf))];
+  // The redirect lists no plaintext endpoint, and thousands of services may share one.
+  const listed = changed.map(({ services, clusters, endpoints }) => {
+    return { services, clusters, endpoints: endpoints.filter(({ mesh }) => mesh !== undefined) };
+  });
+  const keys = [...new Set(listed.flatMap(placeKeysOf))];
   const sharing = (table: typeof old): number[] => keys.flatMap((key) => idsAt(table, key));
   return [snapshotOf(before, sharing(old)), snapshotOf(after, sharing(now))];
 }

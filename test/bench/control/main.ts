@@ -3,6 +3,7 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "nod
 import { cpus, loadavg, tmpdir } from "node:os";
 import { resolve } from "node:path";
 import { parseArgs } from "node:util";
+import { agentBySize } from "./agent-cases.ts";
 import { oneHost, type Results, rollout, smallChanges, titleOf } from "./change-cases.ts";
 import { TEAMS } from "./documents.ts";
 import { BEFORE, buildNow, commandOf } from "./executables.ts";
@@ -13,7 +14,16 @@ import { atRest, failover, restart, restartFigures } from "./outage-cases.ts";
 import { prepareMesh } from "./prepared-mesh.ts";
 import { traffic } from "./traffic-case.ts";
 
-const CASES = ["change", "host", "memory", "restart", "failover", "rollout", "traffic"] as const;
+const CASES = [
+  "change",
+  "host",
+  "memory",
+  "restart",
+  "failover",
+  "rollout",
+  "agent",
+  "traffic",
+] as const;
 const PAGE = "docs/benchmarks.md";
 const USAGE = `npm run bench:control -- [OPTION]...
   --only CASE,...         of ${CASES.join(", ")}; default: all but traffic
@@ -122,6 +132,7 @@ await run("failover", async () => failover(now, await joinedMesh()));
 await run("rollout", async () =>
   rollout(contenders, await prepareMesh(maker, kept, rolloutSizes, 0)),
 );
+await run("agent", () => agentBySize(contenders));
 await run("traffic", () => traffic(now, realAgents));
 
 const versionOf = ({ meshctl }: Contender): string =>
