@@ -80,6 +80,20 @@ test("two waves of 1,000 hosts join from one address at 100 a second; a holder t
   expect(waits.filter((ms) => ms > 0).length).toBeGreaterThan(500);
 });
 
+test("after one join an address may be 1,000 joins ahead of the server, but not without end and not for long", () => {
+  const clock = new VirtualClock();
+  const limits = new Limits(clock);
+  const accepted = (): number => {
+    let count = 0;
+    while (limits.connection("10.0.0.1") === 0) count++;
+    return count;
+  };
+  limits.admitted("10.0.0.1");
+  expect(accepted()).toBeWithin(3_000, 5_000);
+  clock.pass(120_000);
+  expect(accepted()).toBe(CONNECTIONS.burst);
+});
+
 test("a host that does not keep to retry-after soon gets no handshake any more", () => {
   const limits = new Limits(new VirtualClock());
   let refusals = 0;

@@ -19,6 +19,10 @@ export const REFUSED_JOINS: Budget = { burst: 30, regainMs: 2_000 };
 const EXPIRED_CHECKS: Budget = { burst: 30, regainMs: 2_000 };
 /** Connections that an admitted host gives back to its network: two for the join, and those of its agent's start. */
 const ADMITTED_CONNECTIONS = 8;
+/** A network is joining for one to two minutes after one of its hosts was admitted. */
+const JOINING: Budget = { burst: 1, regainMs: 60_000 };
+/** Further connections and requests of a joining network. Refunds come too late if the server is seconds behind a burst. */
+const JOINING_EXTRA: Budget = { burst: 4_000, regainMs: 100 };
 /** Joins with one group token, whose holder must not join and leave without end. It grows with the group: see groupJoin(). */
 export const GROUP_JOINS: Budget = { burst: 1_000, regainMs: 500 };
 /** Steps of logins by OpenID Connect. Each calls the provider; a waiting device flow takes one every 5 s. */
@@ -45,6 +49,8 @@ export class Limits {
   readonly #refusedJoins: Budgets;
   readonly #expiredChecks: Budgets;
   readonly #groupJoins: Budgets;
+  readonly #joining: Budgets;
+  readonly #joiningExtra: Budgets;
   readonly #logins: Budgets;
   readonly #writes: Budgets;
   readonly #sessions: Budgets;
@@ -60,6 +66,8 @@ export class Limits {
     this.#refusedJoins = new Budgets(REFUSED_JOINS, clock);
     this.#expiredChecks = new Budgets(EXPIRED_CHECKS, clock);
     this.#groupJoins = new Budgets(GROUP_JOINS, clock);
+    this.#joining = new Budgets(JOINING, clock);
+    this.#joiningExtra = new Budgets(JOINING_EXTRA, clock);
     this.#logins = new Budgets(LOGINS, clock);
     this.#writes = new Budgets(WRITES, clock);
     this.#sessions = new Budgets(SESSIONS, clock);
@@ -72,13 +80,13 @@ export class Limits {
   // Each returns 0, or after how many milliseconds to ask again.
 
   connection(remoteAddress: string | undefined): number {
-    return remoteAddress === undefined ? 0 : this.#connections.take(networkOf(remoteAddress));
+    return remoteAddress === undefined ? 0 : this.#takeFrom(this.#connections, remoteAddress);
   }
   request({ peer, remoteAddress }: Bindings): number {
     if (peer.is === "verified")
       return this.#told(this.#requests.take(peer.identity), remoteAddress);
     if (remoteAddress === undefined) return 0;
-    return this.#told(this.#requests.take(networkOf(remoteAddress)), remoteAddress);
+    return this.#told(this.#takeFrom(this.#requests, remoteAddress), remoteAddress);
   }
   /** joined() refunds this if the token is good. `token`: the hash of a token that the store has. */
   join(remoteAddress: string | undefined, token = ""): number {
@@ -95,6 +103,7 @@ export class Limits {
   /** A new host has joined. Many may share a translated address, and tokens bound their number. */
   admitted(remoteAddress: string | undefined): void {
     if (remoteAddress === undefined) return;
+    this.#joining.charge(networkOf(remoteAddress), 1);
     this.#connections.giveBack(networkOf(remoteAddress), ADMITTED_CONNECTIONS);
     this.#requests.giveBack(networkOf(remoteAddress));
   }
@@ -131,6 +140,13 @@ export class Limits {
   said(host: string, remoteAddress: string | undefined, bytes: number): number {
     const cost = 1 + Math.floor(bytes / 1_024);
     return this.#said.take(`${host} ${networkOf(remoteAddress ?? "")}`, cost);
+  }
+
+  #takeFrom(budgets: Budgets, remoteAddress: string): number {
+    const network = networkOf(remoteAddress);
+    const waitMs = budgets.take(network);
+    if (waitMs === 0 || this.#joining.isWhole(network)) return waitMs;
+    return Math.min(waitMs, this.#joiningExtra.take(network));
   }
 
   #told(waitMs: number, remoteAddress: string | undefined): number {
