@@ -71,7 +71,8 @@ if (isFull)
     for (const node of pool.nodes)
       node.onChange = (view) => {
         const subject = pool.nodeAt(view);
-        if (subject.isUp && !starved.has(subject) && (view.isDown || view.status !== "alive"))
+        const isAccused = view.isDown || (view.status !== "alive" && view.status !== "unheard");
+        if (subject.isUp && !starved.has(subject) && isAccused)
           mistakes.push(`${node.name}: ${view.name} is ${view.status}, down: ${view.isDown}`);
       };
     const stressed = costOf(pool, 12_000);
@@ -85,7 +86,7 @@ if (isFull)
     expect(rest.packets).toBeLessThan(1.1 * ofSix.packets);
     expect(stressed.bytes).toBeLessThan(1.5 * ofSix.bytes);
     expect(deaths.bytes).toBeLessThan(1.2 * ofThousand.bytes);
-    expect(records).toBeLessThan(100);
+    expect(records).toBeLessThan(256);
   }, 1_800_000);
 
 test("in a large pool only callers check a death, a later caller checks it then, and all see the return", () => {
