@@ -8,8 +8,8 @@ import { parseJoinToken, writeJoinToken } from "../agent/api/join-token.ts";
 import type { MeshStatus } from "../agent/api/operator-api.ts";
 import { SILENT_LOG } from "../agent/base/log.ts";
 import { joinHost } from "../agent/control/join.ts";
-import { joinInBulk, joinRequests } from "../test/bench/bulk-joins.ts";
-import { ask } from "../test/support/config-server-client.ts";
+import { type BulkOutcome, joinInBulk, joinRequests } from "../test/bench/bulk-joins.ts";
+import { ask, type Credentials } from "../test/support/config-server-client.ts";
 import { TestConsul } from "../test/support/consul.ts";
 import { fullTierTest } from "../test/support/full-tier.ts";
 import { GroupServer, TRUST_DOMAIN } from "../test/support/group-server.ts";
@@ -39,7 +39,15 @@ async function race(first: GroupServer, others: readonly GroupServer[], count: n
   const token = await first.token({ group: { name: "web", hostsMax: count - 10 } });
   const requests = await joinRequests([token], count, TRUST_DOMAIN);
   const servers = [first, ...others].map(({ registry }) => registry);
-  const { joined, refusals } = await joinInBulk({ servers, requests, perSecond: Infinity });
+  const joined = new Map<string, Credentials>();
+  let refusals: BulkOutcome["refusals"] = { ECONNRESET: count };
+  // On an overloaded machine handshakes time out. Those hosts repeat their requests, as `meshctl join` does.
+  for (let round = 0; round < 6 && refusals["ECONNRESET"] !== undefined; round++) {
+    const left = requests.filter(({ host }) => !joined.has(host));
+    const outcome = await joinInBulk({ servers, requests: left, perSecond: Infinity });
+    for (const [name, credentials] of outcome.joined) joined.set(name, credentials);
+    ({ refusals } = outcome);
+  }
   expect(refusals).toEqual({ group_full: 10 });
   await first.token(); // A write, so the first server has seen all others' writes.
   expect((await first.names()).toSorted()).toEqual([...joined.keys()].sort());
