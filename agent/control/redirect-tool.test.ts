@@ -94,8 +94,12 @@ test("a container in the host's network gets a rule by its cgroup, and is named 
   const selector = { is: "container", container: "jobs" };
   const given = deps({ ...snapshot, workloads: [{ ...snapshot.workloads[0], selector }] });
   const planWith = async (cgroupOf: NonNullable<HostOwners["cgroupOf"]>): Promise<string> => {
+    const runner = {
+      ...given.runner,
+      run: async () => ({ code: 0, stdout: '{"nftables":[]}', stderr: "" }),
+    };
     const owners = { ...given.owners, cgroupOf, cgroupOfContainer: () => "docker/1f0c" };
-    const outcome = await runRedirect("plan", settings, { ...given, owners });
+    const outcome = await runRedirect("plan", settings, { ...given, owners, runner });
     return outcome.is === "done" ? outcome.text : "";
   };
   const ofVersion2 = await planWith((path) => ({ is: "cgroup", path, inode: 1 }));

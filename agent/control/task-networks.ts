@@ -10,6 +10,8 @@ import type { LocalWorkload, Snapshot } from "../policy/snapshot.ts";
 const LOOK_EVERY_MS = 1_000;
 /** After this many looks, calls stop waiting for a task that does not start. */
 export const LOOKS_FOR_TASK_MAX = 600;
+/** The same for a task that has a process and no address: Mesos starts the process first, and CNI builds its network in steps. */
+export const LOOKS_FOR_NETWORK_MAX = 20;
 
 export interface TaskNetworksDeps {
   readonly timers: Timers;
@@ -20,12 +22,14 @@ export interface TaskNetworksDeps {
   tell(names: ContainerNames): void;
 }
 
+type Found = OwnNetwork & { readonly name: string };
+
 export class TaskNetworks {
   readonly #deps: TaskNetworksDeps;
   #workloads: readonly LocalWorkload[] = [];
   #ofRuntimes: ContainerNames = { containers: [], isLive: true };
-  /** Of workloads without a process: how often each was looked for. */
-  #absent: ReadonlyMap<string, number> = new Map();
+  /** Looks that are left for each workload without an address, by its name and state. */
+  #looksLeft: ReadonlyMap<string, number> = new Map();
   #told = JSON.stringify(this.#ofRuntimes);
   #timer: Timer | undefined;
   #isStopped = false;
@@ -60,12 +64,10 @@ export class TaskNetworks {
     const owners = this.#workloads.flatMap((workload) => this.#ownerOf(workload) ?? []);
     const networks = owners.length === 0 ? [] : this.#deps.read(owners);
     const found = owners.flatMap(({ name }, i) => (networks[i] ? { name, ...networks[i] } : []));
-    const { claims, conflicts } = claimsOf(found);
+    const { claims, conflicts } = claimsOf(found, this.#holders());
     this.conflicts = conflicts;
     this.bridged = found.flatMap(({ name, is }) => (is === "bridged" ? name : []));
-    const absent = found.flatMap(({ name, is }) => (is === "absent" ? name : []));
-    this.#absent = new Map(absent.map((name) => [name, (this.#absent.get(name) ?? 0) + 1]));
-    const isAwaited = [...this.#absent.values()].some((looks) => looks <= LOOKS_FOR_TASK_MAX);
+    const isAwaited = this.#awaits(found);
     const asksRuntimes = this.#workloads.some((workload) => containersOf(workload).length > 0);
     const names = {
       containers: [...this.#ofRuntimes.containers, ...claims],
@@ -76,6 +78,34 @@ export class TaskNetworks {
     if (text !== this.#told) this.#deps.tell(names);
     this.#told = text;
     if (owners.length > 0) this.#timer = this.#deps.timers.after(LOOK_EVERY_MS, () => this.look());
+  }
+
+  /** Counts this look. True: some workload may get its address in a moment. */
+  #awaits(found: readonly Found[]): boolean {
+    const pending = found.filter((one) => one.is !== "bridged" || one.addresses.length === 0);
+    this.#looksLeft = new Map(
+      pending.map(({ name, is }) => {
+        const key = `${name} ${is}`;
+        const max = is === "absent" ? LOOKS_FOR_TASK_MAX : LOOKS_FOR_NETWORK_MAX;
+        return [key, (this.#looksLeft.get(key) ?? max) - 1];
+      }),
+    );
+    return [...this.#looksLeft.values()].some((left) => left >= 0);
+  }
+
+  /** Workloads by the address that a runtime gave their container. The data threads take the first, also before the kernel's claims. */
+  #holders(): ReadonlyMap<string, string> {
+    const byContainer = new Map(
+      this.#workloads.flatMap((one) =>
+        containersOf(one).map((container) => [container, `${one.namespace}/${one.name}`] as const),
+      ),
+    );
+    const holders = new Map<string, string>();
+    for (const [container, address] of this.#ofRuntimes.containers) {
+      const holder = byContainer.get(container);
+      if (holder !== undefined && !holders.has(address)) holders.set(address, holder);
+    }
+    return holders;
   }
 
   /** Undefined: only a runtime can know its address. */
@@ -90,28 +120,31 @@ export class TaskNetworks {
   }
 }
 
-/** An address that two workloads share goes to neither: its packets do not show which of them calls. */
-function claimsOf(found: readonly (OwnNetwork & { readonly name: string })[]) {
+/** An address that two workloads share goes to neither, unless a runtime gave it to one: its packets do not show which of them calls. */
+function claimsOf(found: readonly Found[], holders: ReadonlyMap<string, string>) {
   const all = found.flatMap((one) =>
     one.is === "bridged" ? one.addresses.map((address) => [one.name, address] as const) : [],
   );
   const byAddress = Map.groupBy(all, ([, address]) => address);
-  const rivalOf = ([name, address]: (typeof all)[number]): string | undefined =>
-    byAddress.get(address)?.find(([other]) => other !== name)?.[0];
+  const refusalOf = ([name, address]: (typeof all)[number]): string | undefined => {
+    const holder = holders.get(address);
+    if (holder === name) return undefined;
+    if (holder !== undefined)
+      return `workload ${name}: its address ${address} belongs to a container of ${holder}, so it calls as that workload`;
+    const rival = byAddress.get(address)?.find(([other]) => other !== name)?.[0];
+    return rival === undefined
+      ? undefined
+      : `workload ${name}: ${rival} has its address ${address} too, so neither calls as its identity`;
+  };
   const conflicts = [
-    ...all.flatMap((claim) => {
-      const rival = rivalOf(claim);
-      return rival === undefined
-        ? []
-        : `workload ${claim[0]}: ${rival} has its address ${claim[1]} too, so neither calls as its identity`;
-    }),
+    ...all.flatMap((claim) => refusalOf(claim) ?? []),
     ...found.flatMap((one) => {
       if (one.is === "routed")
-        return `workload ${one.name}: its network has no bridge, so it calls in plaintext and without an identity`;
+        return `workload ${one.name}: its network has no bridge of containers only, so it calls in plaintext and without an identity`;
       return one.is === "bridged" && one.addresses.length === 0
         ? `workload ${one.name}: the kernel shows no address of its network (needs Linux 4.20), so it calls as its host`
         : [];
     }),
   ];
-  return { claims: all.filter((claim) => rivalOf(claim) === undefined), conflicts };
+  return { claims: all.filter((claim) => refusalOf(claim) === undefined), conflicts };
 }

@@ -4,6 +4,7 @@
 import { closeSync, existsSync, openSync, readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { readIpv4, readIpv6 } from "./address.ts";
+import { containerBridges } from "./container-bridges.ts";
 import { AF_INET } from "./libc.ts";
 import { type CgroupMounts, cgroupMounts } from "./redirect/cgroup.ts";
 import { Rtnetlink } from "./rtnetlink.ts";
@@ -43,7 +44,7 @@ export type OwnNetwork =
   | { readonly is: "absent" }
   /** No veth of this host leads to it. Usually it runs in the host's network. */
   | { readonly is: "host" }
-  /** Its veth is on no bridge. */
+  /** Its veth is on no bridge of containers, so the agent takes none of its calls. */
   | { readonly is: "routed" }
   /** `addresses` is empty before Linux 4.20, and for a moment after the start. */
   | { readonly is: "bridged"; readonly addresses: readonly string[] };
@@ -53,7 +54,8 @@ interface Veth {
   readonly namespace: number;
   /** Interface index of that end. */
   readonly peer: number;
-  readonly isBridged: boolean;
+  /** Interface index of its bridge. */
+  readonly master: number | undefined;
 }
 
 const zeros = (length: number): number[] => new Array<number>(length).fill(0);
@@ -73,12 +75,14 @@ export class NetworkNamespaces {
     const veths = this.#veths();
     this.#mounts ??= cgroupMounts();
     const mounts = this.#mounts;
+    let bridges: ReadonlySet<number | undefined> | undefined;
     return owners.map(({ cgroups, networkNamespace }): OwnNetwork => {
       const pids = cgroups.flatMap((path) => processesIn(path, mounts));
       const ids = new Set(veths.length === 0 ? [] : pids.map((pid) => this.#idOf(NETNSA_PID, pid)));
       if (networkNamespace !== undefined) ids.add(this.#idOfFile(networkNamespace));
       const own = veths.filter(({ namespace }) => ids.has(namespace));
-      const bridged = own.filter(({ isBridged }) => isBridged);
+      if (own.length > 0) bridges ??= bridgeIndexes();
+      const bridged = own.filter(({ master }) => bridges?.has(master));
       if (bridged.length > 0)
         return { is: "bridged", addresses: bridged.flatMap((veth) => this.#addressesOf(veth)) };
       if (own.length > 0) return { is: "routed" };
@@ -96,7 +100,9 @@ export class NetworkNamespaces {
       const namespace = view.getInt32(namespaceAt, true);
       // Old kernels omit IFLA_LINK where both ends have the same index.
       const peer = view.getInt32(found.get(IFLA_LINK) ?? headAt + INDEX_AT, true);
-      if (namespace >= 0) veths.push({ namespace, peer, isBridged: found.has(IFLA_MASTER) });
+      const masterAt = found.get(IFLA_MASTER);
+      const master = masterAt === undefined ? undefined : view.getInt32(masterAt, true);
+      if (namespace >= 0) veths.push({ namespace, peer, master });
     });
     return veths;
   }
@@ -136,6 +142,13 @@ export class NetworkNamespaces {
     return addresses;
   }
 }
+
+const bridgeIndexes = (): ReadonlySet<number> =>
+  new Set(
+    containerBridges().map(({ name }) =>
+      Number(unlessGone(() => readFileSync(`/sys/class/net/${name}/ifindex`, "latin1"))),
+    ),
+  );
 
 /** Some processes of the cgroup and of those below it. With cgroups v1, every platform puts its tasks into the freezer's hierarchy. */
 function processesIn(path: string, { unified, freezer }: CgroupMounts): number[] {

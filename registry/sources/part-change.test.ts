@@ -72,5 +72,7 @@ test("a source that churns its names runs out of virtual addresses alone, and fo
       times(100, (i) => `app-${i}`),
     ),
   ).toBe(100);
+  // This name still has its address, so its return costs none.
+  expect(admit("ci", ["job-0-0"])).toBe(1);
   expect(admit("ci", ["later"], REUSE_AFTER_MS)).toBe(1);
 });

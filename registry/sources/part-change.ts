@@ -13,6 +13,7 @@ import { canonicalJson, readTaskWorkload } from "../../agent/api/resource.ts";
 import { SYSTEM_NAMESPACE } from "../../agent/api/spiffe.ts";
 import { addressForOthers } from "../catalog/addresses.ts";
 import { DISCOVERED_PORTS_MAX } from "../catalog/discovered.ts";
+import { serviceHostOf } from "../catalog/draft.ts";
 import { fairShares } from "../catalog/fair-shares.ts";
 import { selectsTask } from "../catalog/task-selection.ts";
 import { REUSE_AFTER_MS, VIRTUAL_ADDRESSES_MAX } from "../catalog/virtual-addresses.ts";
@@ -136,14 +137,26 @@ function admitted(
   const held = found.filter((one) => holders.get(fullName(one)) === source).length;
   const others = source === REGISTRY_SOURCE ? 0 : ofOtherSources(source, { discovered }).length;
   let room = Math.min(SERVICES_MAX, ALL_SERVICES_MAX - others) - held;
-  let addresses = addressesFor(source, allocations, nowMs);
+  const reserved = allocations.filter(
+    ({ freedAtMs = nowMs }) => nowMs - freedAtMs < REUSE_AFTER_MS,
+  );
+  let addresses = addressesFor(source, reserved);
+  // A service that returns within a day still has its address.
+  const addressed = new Set(reserved.map(({ service }) => service));
+  const needsAddress = ({ name, namespace = "default" }: DiscoveredService): boolean =>
+    !addressed.has(serviceHostOf(name, namespace));
   return found.flatMap((service) => {
     const holder = holders.get(fullName(service));
     let reason = refusalOf(service);
     if (holder !== undefined && holder !== source) reason = `source ${holder} has that name`;
     else if (reason === undefined && holder === undefined && room-- < 1)
       reason = "sources have too many services";
-    else if (reason === undefined && holder === undefined && addresses-- < 1)
+    else if (
+      reason === undefined &&
+      holder === undefined &&
+      needsAddress(service) &&
+      addresses-- < 1
+    )
       reason =
         "this source has used up its share of virtual addresses; a removed service keeps its own for a day";
     if (reason !== undefined) {
@@ -157,10 +170,7 @@ function admitted(
 /** How many more virtual addresses the source may take. Sources share half of all; the rest is for the services that operators declare.
  *  A source never holds more than remain free in that half, so its churn leaves room for the others (dynamic thresholds: Choudhury and
  *  Hahne, IEEE/ACM ToN 1998). */
-function addressesFor(source: string, allocations: Stored["allocations"], nowMs: number): number {
-  const reserved = allocations.filter(
-    ({ freedAtMs = nowMs }) => nowMs - freedAtMs < REUSE_AFTER_MS,
-  );
+function addressesFor(source: string, reserved: Stored["allocations"]): number {
   const own = reserved.filter((one) => one.source === source).length;
   return Math.floor((VIRTUAL_ADDRESSES_MAX / 2 - reserved.length - own) / 2);
 }

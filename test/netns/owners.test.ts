@@ -197,6 +197,18 @@ describe.skipIf(!can)("workloads whose user or slice is not there", () => {
     expect(await comesOutAt(second, "15102")).toBe(true);
   });
 
+  test("a change of the host does not put an older version behind one that waits", async () => {
+    const newer = { ...snapshot, workloads: snapshot.workloads.slice(0, 2) };
+    users.delete(USER);
+    const followed = keeper.follow(newer);
+    keeper.hostChanged();
+    await followed;
+    await keeper.useResolvers([], false); // waits for the queue, and repeats its last version
+    expect(names()).toEqual([]);
+    users.set(USER, LATE_UID);
+    await keeper.follow(snapshot);
+  });
+
   test("`redirect remove` is undone by the next version, not by a repair or a change of the host that waited for it", async () => {
     const rules = async (): Promise<boolean> => /ironmesh/i.test(await lab.dump());
     await changeAlone(lab.guard, async () => {

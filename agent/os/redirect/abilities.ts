@@ -1,5 +1,6 @@
 // Finds out what this host's kernel and nft support, by trying. Versions tell little, because Red Hat backports features to Linux 4.18.
 import { guardCommands } from "./guard-text.ts";
+import { ownersOf, type RedirectInput } from "./input.ts";
 import type { RedirectPlan } from "./plan.ts";
 import type { Ran, Runner } from "./runner.ts";
 
@@ -34,6 +35,38 @@ export const probeBoundSockets = (runner: Runner): Promise<Ran> =>
 const isUnsupported = ({ code, stderr }: Ran): boolean =>
   code !== 0 &&
   /not supported|No such file or directory|syntax error|Invalid argument/i.test(stderr);
+
+/** nft looks up a rule's cgroup below /sys/fs/cgroup. The probe names a file that exists there only with cgroups v2. */
+const rejectsCgroups = async (runner: Runner): Promise<boolean> =>
+  isUnsupported(
+    await runner.run(
+      ["nft", "-c", "-f", "-"],
+      'table inet ironmesh_probe { chain probe { type filter hook output priority 0; socket cgroupv2 level 1 "cgroup.controllers" return; }; }\n',
+    ),
+  );
+
+const CGROUPS_NEED =
+  "nft matches a cgroup only with Linux 5.13, nft 0.9.9 and cgroups v2 at /sys/fs/cgroup; upgrade, or use the iptables backend";
+
+/** An input that this host can load, and a sentence on the parts that it leaves out. */
+export interface Able {
+  readonly input: RedirectInput;
+  readonly weakness?: string;
+}
+
+/** One rule that nft rejects would fail the redirect of all workloads. A container brings such a rule just by starting. */
+export async function withMatchableOwners(input: RedirectInput, runner: Runner): Promise<Able> {
+  const named = input.workloads.filter((one) => ownersOf(one).some(({ is }) => is === "cgroup"));
+  if (input.backend !== "nft" || named.length === 0 || !(await rejectsCgroups(runner)))
+    return { input };
+  const workloads = input.workloads.map((workload) => {
+    const [owner, ...otherOwners] = ownersOf(workload).filter(({ is }) => is !== "cgroup");
+    return { ...workload, owner, otherOwners };
+  });
+  const names = named.map(({ name }) => name).join(", ");
+  const weakness = `in the host's network, processes of ${names} call as their host or user: ${CGROUPS_NEED}`;
+  return { input: { ...input, workloads }, weakness };
+}
 
 /** Checks the guard's real rules without loading them. Linux before 5.2 lacks their NAT chains of family inet. */
 export async function rejectsGuard(plan: RedirectPlan, runner: Runner): Promise<boolean> {

@@ -1,7 +1,13 @@
 // The guard on this host: made, compared, taken away. guard-text.ts says what it is.
 import { isIpv6Text } from "../../base/ip-text.ts";
 import { err, ok, type Result } from "../../base/result.ts";
-import { OWNERS_NEED, probeOwners, rejectsGuard } from "./abilities.ts";
+import {
+  type Able,
+  OWNERS_NEED,
+  probeOwners,
+  rejectsGuard,
+  withMatchableOwners,
+} from "./abilities.ts";
 import { FIREWALLD } from "./guard-asks.ts";
 import { endHolder, type HolderPlace, isHolderAlive, tellHolder } from "./guard-holder.ts";
 import { endpointCommands, GUARD_TABLE, type GuardForm, guardCommands } from "./guard-text.ts";
@@ -117,10 +123,15 @@ const OLD_NFT =
   "nft cannot load the guard on this kernel, so the guard is made of iptables rules, which `iptables -F` removes, and leaves out containers";
 
 /** `input` for what this host can do, and what that leaves out. */
-export async function withinAbilities(
-  input: RedirectInput,
-  runner: Runner,
-): Promise<{ readonly input: RedirectInput; readonly weakness?: string }> {
+export async function withinAbilities(input: RedirectInput, runner: Runner): Promise<Able> {
+  const matched = await withMatchableOwners(input, runner);
+  const able = await withLoadableGuard(matched.input, runner);
+  if (matched.weakness === undefined) return able;
+  const others = able.weakness === undefined ? "" : `; ${able.weakness}`;
+  return { input: able.input, weakness: `${matched.weakness}${others}` };
+}
+
+async function withLoadableGuard(input: RedirectInput, runner: Runner): Promise<Able> {
   const { code } = await probeOwners(runner);
   const asksFirewall = code !== 127 && (await hasFirewalld(runner));
   if (code === 0) return { input: { ...input, asksFirewall } };

@@ -1,0 +1,45 @@
+// What the real kernel and nft say about the places of tasks, on hosts that cannot identify them.
+import { expect } from "bun:test";
+import { withinAbilities } from "../../agent/os/redirect/guard.ts";
+import { hostRunner } from "../../agent/os/redirect/runner.ts";
+import { fullTierTest } from "../support/full-tier.ts";
+import { canRun } from "./lab.ts";
+import { BACKENDS, inputFor } from "./redirect-plan.ts";
+
+const test = fullTierTest(canRun("places of tasks"));
+/** Runs each program in new namespaces, after `setUp`. */
+const hostAfter = (setUp: string) =>
+  hostRunner(["unshare", "-mn", "sh", "-ec", `${setUp}; exec "$@"`, "sh"]);
+
+test("a cgroup that nft cannot match costs only its workload's identity, not the whole redirect", async () => {
+  const owner = { is: "cgroup", path: "docker/1f0c", inode: 1 } as const;
+  const { workloads: declared } = inputFor(BACKENDS[2]);
+  const task = { name: "shop/jobs", outboundPort: 15_110, owner, appPorts: [8_000] };
+  const input = inputFor(BACKENDS[2], { workloads: [...declared, task] });
+  const unified = await withinAbilities(input, hostAfter("mount -t cgroup2 none /sys/fs/cgroup"));
+  expect([unified.input.workloads, unified.weakness]).toEqual([input.workloads, undefined]);
+  // A hybrid host has a tmpfs there, and cgroups v2 below it.
+  const hybrid = await withinAbilities(input, hostAfter("mount -t tmpfs none /sys/fs/cgroup"));
+  expect(hybrid.input.workloads).toMatchObject([...declared, { ...task, owner: undefined }]);
+  expect(hybrid.weakness).toContain("shop/jobs");
+});
+
+test("a task counts as bridged only on a bridge whose calls the agent takes", async () => {
+  const host = hostAfter(`mount -t sysfs none /sys; mount -t tmpfs none /run
+    for n in 1 2; do
+      ip netns add t$n; ip link add br$n type bridge
+      ip link add v$n master br$n type veth peer name eth0 netns t$n
+      ip -n t$n address add 10.79.$n.2/24 dev eth0
+    done
+    ip tuntap add vm mode tap; ip link set vm master br2`);
+  const module = new URL("../../agent/os/network-namespaces.ts", import.meta.url).pathname;
+  const script = `import { NetworkNamespaces } from ${JSON.stringify(module)};
+    const owners = ["t1", "t2"].map((networkNamespace) => ({ cgroups: [], networkNamespace }));
+    console.log(JSON.stringify(new NetworkNamespaces().read(owners)));`;
+  const { stdout, stderr } = await host.run([process.execPath, "-e", script]);
+  expect(stderr).toBe("");
+  expect(JSON.parse(stdout)).toEqual([
+    { is: "bridged", addresses: ["10.79.1.2"] },
+    { is: "routed" },
+  ]);
+});
