@@ -91,7 +91,14 @@ export class ChangeTrials {
     // The estimate is not exact, so it decides only far from the limit.
     if (growth > 0 && slotCount > (isByWriter ? WRITER_SLOTS_MAX : SLOTS_MAX) / 2) return undefined;
     const known = bases.size === 1 ? then : await trialBefore(change, now, slice.hosts, slice);
-    return { problems: newProblems(now, known, put), baseline: { candidate, slotCount, weights } };
+    const found = { ...now, problems: newProblems(now, known, put) };
+    // Another document's warning may exist already outside of the slice. Only an operator's change shows warnings.
+    const hasReader = put.length + removed.length > 0;
+    const elsewhere = hasReader ? await trialBefore(change, found, sample) : NO_TRIAL;
+    return {
+      problems: newProblems(found, elsewhere, put),
+      baseline: { candidate, slotCount, weights },
+    };
   }
 
   async #tryWhole(change: TriedChange, sample: readonly string[]) {

@@ -62,7 +62,7 @@ export async function trialOf(
       items = 0;
     }
     const all = [...shared, ...publication.scopedDocumentsFor(name)];
-    const documents = slice?.documentsOf(all) ?? all;
+    const documents = slice?.documentsOf(name, all) ?? all;
     const outlook = outlookOf(name);
     const common = slotsOfOutlook.get(outlook);
     const part =

@@ -43,7 +43,7 @@ export interface Slice {
   /** Of the documents that all hosts are sent, those in the slice. */
   sharedOf(all: readonly ResourceDocument[]): ResourceDocument[];
   /** Of one host's documents, all but the policies that select none of its Workloads. */
-  documentsOf(all: readonly ResourceDocument[]): ResourceDocument[];
+  documentsOf(host: string, all: readonly ResourceDocument[]): ResourceDocument[];
 }
 
 export interface SliceInput {
@@ -79,8 +79,9 @@ export function sliceOf(input: SliceInput): Slice | undefined {
     hasService: ({ host }) => labels.has(labelOf(host)),
     sharedOf: (all) =>
       all.filter((one) => !ROUTING.has(one.kind) || mentions(one, labels) || isAmong(one)),
-    documentsOf: (all) => {
-      const local = all.filter(({ kind }) => kind === "Workload");
+    documentsOf: (host, all) => {
+      // The same policies on both sides of the change, so that an old warning does not look new.
+      const local = [...input.before.workloadsOn(host), ...after.workloadsOn(host)];
       return all.filter(
         (one) => !GUARDING.has(one.kind) || local.some((it) => selects(one, it)) || isAmong(one),
       );
