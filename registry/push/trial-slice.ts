@@ -69,6 +69,8 @@ export function sliceOf(input: SliceInput): Slice | undefined {
     workloads.map(namespaceOf).filter((one) => after.runs(one) && !input.before.runs(one)),
   );
   const seeds = [...documents, ...routing.filter((one) => entered.has(namespaceOf(one)))];
+  if (after.resources.some((one) => entered.has(namespaceOf(one)) && affectsAll(one)))
+    return undefined;
   const { labels, rules } = follow(input, seeds, routing);
   // Each version has its own objects of the same resources.
   const byName = Map.groupBy([...documents, ...rules], ({ metadata }) => metadata.name);
