@@ -298,7 +298,6 @@ export class Agent {
         start: (target) => this.#upgrade.run(target),
         signal: signalProcess,
         trouble: () => troubleOf(this.#status()),
-        refusal: () => this.#generations.older.refusal,
       },
     );
   }
@@ -594,7 +593,7 @@ export class Agent {
       threadsReplaced: this.#threads.restarts,
       openConnections: this.#slots.read(0),
       oldProcesses: this.#generations.older.status,
-      upgradeRefusal: this.#generations.older.refusal,
+      oldProcessesMax: this.#options.upgradeProcessesMax,
       io: this.#threads.usesUring ? "io_uring" : "epoll",
       redirect: {
         ...redirect,

@@ -133,7 +133,7 @@ const ABOUT: Readonly<Record<string, About>> = {
   },
   "upgrade-processes-max": {
     value: "<n>",
-    prose: "refuse an upgrade while this many old processes hold connections (default 16)",
+    prose: "end the oldest old process when more than this many hold streams (default 16)",
   },
   "exclude-uid": {
     value: "<uid>",

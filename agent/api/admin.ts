@@ -32,8 +32,8 @@ export interface AgentStatus {
   readonly openConnections: number;
   /** Replaced by upgrades and still running, oldest first. Absent: the agent is older. */
   readonly oldProcesses?: readonly OldProcessStatus[];
-  /** Why the agent would refuse an upgrade now. */
-  readonly upgradeRefusal?: string | undefined;
+  /** `--upgrade-processes-max`. */
+  readonly oldProcessesMax?: number;
   /** How small socket calls are made. */
   readonly io: "io_uring" | "epoll";
   readonly redirect: {

@@ -42,7 +42,7 @@ export interface AgentOptions {
   readonly drainTimeoutMs: number;
   /** How long an old process may keep connections that cannot move. Default Infinity. A limit cuts long streams, and frees that process's memory. */
   readonly upgradeDrainMs: number;
-  /** With this many old processes that hold connections, an upgrade is refused. Default 16. */
+  /** Beyond this many old processes with lasting connections, the oldest ends. Default 16. */
   readonly upgradeProcessesMax: number;
   /** What stood behind the executable's name: an upgrade starts with the same. */
   readonly words: readonly string[];

@@ -29,8 +29,6 @@ export interface BuildSwitchDeps {
   signal(pid: number, signal: "SIGKILL" | 0): boolean;
   /** Why this agent is unhealthy; undefined: it is healthy. */
   trouble(): string | undefined;
-  /** Why no further upgrade may start. A rollback always may. */
-  refusal?(): string | undefined;
   readonly clock: Clock;
   readonly timers: Timers;
   readonly log: Log;
@@ -119,8 +117,6 @@ export class BuildSwitch {
   /** Starts the installed build, which pins itself. Resolves to its pid. */
   async upgrade(): Promise<Result<number, string>> {
     const { builds, start } = this.#deps;
-    const refusal = this.#deps.refusal?.();
-    if (refusal !== undefined) return err(refusal);
     if (builds === undefined) return start();
     if (this.#isBusy) return err(BUSY);
     // The successor takes the pinned build as its previous one.
@@ -175,8 +171,6 @@ export class BuildSwitch {
     if (build === builds.running) return err(`it already runs ${build}`);
     if (!builds.has(builds.running))
       return err(`${builds.running} is no longer on its disk, so a trial could not revert`);
-    const refusal = this.#deps.refusal?.();
-    if (refusal !== undefined) return err(refusal);
     const pinned = pin(builds);
     const marked = pinned.ok ? writing(() => builds.write("trial", build)) : pinned;
     if (!marked.ok) return marked;

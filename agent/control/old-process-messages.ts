@@ -28,7 +28,7 @@ export type ToOldProcess =
   | { readonly type: "access_log"; readonly mode: AccessLogMode }
   /** The sender was replaced, and its successor connects instead. */
   | { readonly type: "replaced" }
-  /** The service stops or restarts. */
+  /** The service stops or restarts, or there are too many old processes. */
   | { readonly type: "stop" };
 
 export interface OldProcessReport {

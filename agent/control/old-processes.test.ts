@@ -10,7 +10,12 @@ import type { LineChannel, LineEvents } from "../os/line-socket.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import { SlotPlaces } from "./held-places.ts";
 import type { FromOldProcess, ToOldProcess } from "./old-process-messages.ts";
-import { OldProcesses, type SharedState, SILENT_LOOKS_MAX } from "./old-processes.ts";
+import {
+  LASTING_SECONDS,
+  OldProcesses,
+  type SharedState,
+  SILENT_LOOKS_MAX,
+} from "./old-processes.ts";
 import { ReplacedProcess, UNATTENDED_MS } from "./replaced-process.ts";
 import type { Sources } from "./snapshot-store.ts";
 
@@ -149,7 +154,7 @@ test("each count of an old process appears once, in the agent that serves at tha
 test("its places count under the agent's limits once its relays have moved, and until it ends", async () => {
   const world = new World();
   for (const slot of [70, 72, 202]) world.old.slots.write(slot, 2);
-  const { agent, slots } = world.startAgent();
+  const { slots } = world.startAgent();
   const held = () => [0, 90, 92, 202].map((slot) => slots.read(slot));
   for (const connections of [6, 5, 4, 3]) {
     world.old.slots.write(0, connections);
@@ -157,10 +162,42 @@ test("its places count under the agent's limits once its relays have moved, and 
   }
   expect(held()).toEqual([0, 0, 0, 0]);
   await world.pass(3_000);
-  expect([held(), agent.refusal]).toEqual([[3, 2, 2, 2], expect.stringContaining("kill 42")]);
+  expect(held()).toEqual([3, 2, 2, 2]);
   void world.process.close();
   await world.pass(100);
-  expect([held(), agent.refusal]).toEqual([[0, 0, 0, 0], undefined]);
+  expect(held()).toEqual([0, 0, 0, 0]);
+});
+
+test("beyond the bound the oldest process ends, but not for young or empty ones", () => {
+  const clock = new VirtualClock();
+  const channels = new Map<number, LineEvents<FromOldProcess>>();
+  const stopped: number[] = [];
+  new OldProcesses(
+    { processesMax: 2 },
+    {
+      ...{ timers: clock, log: SILENT_LOG, places: placesAt(90).places, kill() {} },
+      pids: () => [1, 2, 3, 4],
+      connect: (pid, events) => {
+        channels.set(pid, events);
+        const send = ({ type }: ToOldProcess) => void (type === "stop" && stopped.push(pid));
+        return { send, close: async () => {} };
+      },
+      state: () => ({ keys: undefined, sources: undefined, accessLog: "off" }),
+    },
+  ).attach();
+  const report = (pid: number, replacedSeconds: number, connections: number): void => {
+    const facts = { build: "1.0", residentBytes: 1, series: [] };
+    channels.get(pid)?.onMessage({ type: "report", ...facts, replacedSeconds, connections });
+    clock.pass(2_000);
+  };
+  report(1, 5_000, 1);
+  report(2, 9_000, 1);
+  report(3, 4_000, 0);
+  report(4, LASTING_SECONDS - 1, 1);
+  expect(stopped).toEqual([]);
+  report(4, LASTING_SECONDS, 1);
+  report(2, 9_004, 1);
+  expect(stopped).toEqual([2]);
 });
 
 test("an old process that follows an agent has no time limit", async () => {

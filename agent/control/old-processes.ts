@@ -1,5 +1,6 @@
 // The serving agent's side of old processes that still hold connections (record 80). It sends them its keys and configuration, and
-// counts their connections and metrics as its own. It kills one that stops following. replaced-process.ts is the other side.
+// counts their connections and metrics as its own. It kills one that stops following, and ends the oldest of too many.
+// replaced-process.ts is the other side.
 import type { OldProcessStatus } from "../api/admin.ts";
 import { SLACK_MS, type Timer, type Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
@@ -37,6 +38,8 @@ export interface OldProcessesDeps {
 
 /** Looks without a report, or without `applied`, before the process is killed. They are counted, so a paused machine kills none. */
 export const SILENT_LOOKS_MAX = 30;
+/** A process counts under the bound from this age on. By then its idle HTTP connections have ended, so they cost no older stream its life. */
+export const LASTING_SECONDS = 960;
 
 interface Old {
   readonly pid: number;
@@ -47,6 +50,7 @@ interface Old {
   silentLooks: number;
   /** Undefined: it has applied the last version. */
   behindLooks: number | undefined;
+  isEnding: boolean;
 }
 
 export class OldProcesses {
@@ -77,13 +81,6 @@ export class OldProcesses {
     return this.#table === undefined ? [] : [this.#table];
   }
 
-  /** Why one more upgrade must wait; undefined: it may start. */
-  get refusal(): string | undefined {
-    const holding = this.status.filter(({ connections }) => connections > 0);
-    if (holding.length < this.#processesMax) return undefined;
-    return `${holding.length} old processes still hold connections (--upgrade-processes-max): end one, for example the oldest with \`kill ${holding[0]?.pid}\``;
-  }
-
   /** Call when this process has become the host's agent. */
   attach(): void {
     this.detach("replaced");
@@ -93,7 +90,7 @@ export class OldProcesses {
         onClose: () => this.#lose(old),
       });
       const unknown = { report: undefined, release: undefined, behindLooks: undefined };
-      const old: Old = { pid, channel, sent: {}, silentLooks: 0, ...unknown };
+      const old: Old = { pid, channel, sent: {}, silentLooks: 0, isEnding: false, ...unknown };
       this.#all.add(old);
     }
     this.publish();
@@ -162,10 +159,27 @@ export class OldProcesses {
     if (this.#all.size === 0) return;
     const look = (): void => {
       for (const old of this.#all) this.#watch(old);
+      this.#endSurplus();
       this.publish();
       this.#lookSoon();
     };
     this.#look = this.#deps.timers.after(REPORT_EVERY_MS - SLACK_MS, look, SLACK_MS);
+  }
+
+  /** A refused upgrade would lose nothing, but any client of a gateway could then block a security fix. */
+  #endSurplus(): void {
+    const ageOf = ({ report }: Old): number => report?.replacedSeconds ?? 0;
+    const lasting = [...this.#all]
+      .filter((old) => !old.isEnding && old.report?.connections && ageOf(old) >= LASTING_SECONDS)
+      .sort((one, other) => ageOf(one) - ageOf(other));
+    for (const old of lasting.slice(this.#processesMax)) {
+      this.#deps.log.warn("more old processes than --upgrade-processes-max: ending the oldest", {
+        pid: old.pid,
+        connections: old.report?.connections,
+      });
+      old.isEnding = true;
+      old.channel.send({ type: "stop" });
+    }
   }
 
   #watch(old: Old): void {

@@ -200,13 +200,15 @@ test("a new policy cuts a revoked caller in an old process, and no other stream"
   await mesh.meshctl("delete", "authorizationpolicy", "revoked");
 });
 
-test("an upgrade beyond the bound is refused, until an operator ends an old process", async () => {
+test("clients with streams block no upgrade, and an operator can end an old process", async () => {
   later = await hold("a", { name: "later", kind: "http", host: "web", port: 80 });
   const loops = loopsOf((await mesh.untilServing("a")).pid);
   second = await upgrade("a");
   await untilOld("a", first[0] ?? 0, second);
   await eventually("a thread without connections ends", () => loopsOf(second) < loops, 20_000);
-  expect((await mesh.upgrade("a")).stderr).toContain(`kill ${first[0]}`);
+  expect((await mesh.check("a")).stdout).toContain(`can end pid ${first[0]}`);
+  await untilEnded(await upgrade("a"));
+  await untilOld("a", first[0] ?? 0, second);
   await later.expectAlive();
   process.kill(second, "SIGTERM");
   await untilEnded(second);

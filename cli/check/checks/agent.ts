@@ -61,13 +61,13 @@ function version({ status }: AgentFacts, own: string): readonly Finding[] {
 }
 
 function oldProcesses({ status }: AgentFacts): readonly Finding[] {
-  const { oldProcesses: all = [], upgradeRefusal } = status;
-  if (upgradeRefusal !== undefined)
+  const { oldProcesses: all = [], oldProcessesMax = Number.POSITIVE_INFINITY } = status;
+  if (all.length >= oldProcessesMax)
     return [
       warning(
         "old-processes",
-        `the next upgrade will be refused: ${upgradeRefusal}`,
-        "meshctl status --agent # lists them; `kill` resets the connections of one",
+        `${all.length} old processes run (--upgrade-processes-max): a further upgrade can end pid ${all[0]?.pid} and reset its connections`,
+        "meshctl status --agent # lists them; reconnect the clients of the oldest",
       ),
     ];
   const texts = all.map((old) => `pid ${old.pid} (${old.build}, ${old.connections} connections)`);
