@@ -7,7 +7,11 @@ import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { ConfigPlane } from "../../agent/control/config-plane.ts";
 import { endpointPairsOf } from "../../agent/control/redirect-input.ts";
-import { DiskSnapshotStore, type SnapshotStore } from "../../agent/control/snapshot-store.ts";
+import {
+  DiskSnapshotStore,
+  type SnapshotStore,
+  type Sources,
+} from "../../agent/control/snapshot-store.ts";
 import { compile } from "../../agent/policy/compile/compile.ts";
 import { hiddenKey, type Snapshot } from "../../agent/policy/snapshot.ts";
 import { changedPlaces, wholeSnapshot } from "../../agent/policy/snapshot-parts.ts";
@@ -216,6 +220,21 @@ test("a change of endpoints compiles one service beside the host's own, and a qu
   expect(tables.endpointAt("10.1.0.1", 80)).toBeUndefined();
   expect(tables.endpointAt("10.1.0.2", 80)).toBeDefined();
   expect(tables.snapshot.services).toHaveLength(own + 1);
+});
+
+test("an old process follows packed versions, also when it skips some", async () => {
+  const mesh = new ChangingMesh(4);
+  const [serving, old] = [new Host(0), new Host(0)];
+  await old.accept(1, mesh.units);
+  for (let version = 1; version <= 12; version++, mesh.change()) {
+    if (!(await serving.accept(version, mesh.units)).ok) mesh.undo();
+    if (version % 3 === 1) continue;
+    expect((await old.plane.follow(serving.plane.sources as Sources)).ok).toBe(true);
+    // It keeps its number while the units are the same.
+    const followed = { ...old.snapshot, version: serving.snapshot.version };
+    expect(contentOf(followed)).toEqual(contentOf(serving.snapshot));
+  }
+  expect(Math.min(...old.compiled)).toBeLessThan(NAMES.length / 2);
 });
 
 test("a pending step is undone in packed services too", async () => {

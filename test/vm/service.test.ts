@@ -36,8 +36,9 @@ spec:
   rules:
     - from: [{ source: { principals: ["mesh.local/ns/default/sa/productpage", "mesh.local/ns/default/sa/batch"] } }]
 `;
-/** Answers with who the mesh says is calling. */
-const APP = `Bun.serve({ port: 9080, fetch: (r) => new Response(/URI=([^;]*)/.exec(r.headers.get("x-forwarded-client-cert") ?? "")?.[1] ?? "nobody") });\n`;
+/** Answers with the caller's identity. The response to /endless never ends. */
+const APP = `async function* endless() { for (;;) { yield "."; await Bun.sleep(200); } }
+Bun.serve({ port: 9080, fetch: (r) => r.url.endsWith("/endless") ? new Response(endless) : new Response(/URI=([^;]*)/.exec(r.headers.get("x-forwarded-client-cert") ?? "")?.[1] ?? "nobody") });\n`;
 const unit = (command: string, rest: string): string =>
   `[Unit]\nStartLimitIntervalSec=0\n[Service]\nExecStart=${command}\n${rest}\n[Install]\nWantedBy=multi-user.target\n`;
 /** A caller that lives for one connection: what it is told is what its unit's journal ends with. */
@@ -316,6 +317,50 @@ test.skipIf(!isHere)(
       expect([await pidOf(machine), await restartsOf(machine)]).toEqual([now, count]);
       await machine.sh("systemctl kill -s KILL ironmesh-agent");
       await untilRestarted(machine, count);
+    }
+  },
+);
+
+test.skipIf(!isHere)(
+  "an old process keeps its stream, and ends with a kill, a restart or a stop of the service",
+  async () => {
+    const mainPid = (): Promise<string> => b.sh("systemctl show -P MainPID ironmesh-agent");
+    const size = async (): Promise<number> => Number(await b.sh("cat /tmp/held | wc -c"));
+    const untilMore = async (): Promise<void> => {
+      const known = await size();
+      await eventually("the response goes on", async () => (await size()) > known + 1);
+    };
+    await eventually("a call", async () => (await callBy("caller")).endsWith("/sa/productpage"));
+    for (const command of [
+      "kill -9 $(systemctl show -P MainPID ironmesh-agent)",
+      "systemctl restart ironmesh-agent",
+      "systemctl stop ironmesh-agent; systemctl start ironmesh-agent",
+    ]) {
+      await b.sh(
+        "rm -f /tmp/held; systemd-run -q --unit held --uid productpage curl -sN -o /tmp/held http://reviews:9080/endless",
+      );
+      await untilMore();
+      const old = await mainPid();
+      await b.sh("systemctl reload ironmesh-agent");
+      const score = (): Promise<string> => b.sh(`cat /proc/${old}/oom_score_adj`);
+      await eventually("it is the OOM killer's choice", async () => (await score()) === "500");
+      expect(await b.sh("meshctl status --agent")).toContain(`pid ${old}, replaced`);
+      await untilMore();
+      const [serving, since] = [await mainPid(), await b.sh("date +@%s")];
+      const from = performance.now();
+      await b.sh(command);
+      await eventually("a new agent", async () => ![serving, "0"].includes(await mainPid()));
+      await untilServing(b);
+      console.log(`${command}: serving after ${(performance.now() - from).toFixed(0)} ms`);
+      expect((await b.exec("test", "-e", `/proc/${old}`)).code).toBe(1);
+      const journal = await b.sh(`journalctl -u ironmesh-agent -o cat --since ${since}`);
+      expect(journal).not.toMatch(/watchdog|timed out|left-over/i);
+      // curl must not take the cut response for a whole one.
+      await eventually("curl fails", async () => {
+        return (await b.sh("systemctl show -P ActiveState held")) === "failed";
+      });
+      await b.sh("systemctl reset-failed held; rm /tmp/held");
+      expect(await callBy("caller")).toEndWith("/sa/productpage");
     }
   },
 );
