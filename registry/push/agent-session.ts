@@ -123,6 +123,7 @@ export class AgentSession {
   /** The next version is sent even if its units are the same. */
   #isVersionOwed = false;
   #acked: Position | undefined;
+  #running: Position | undefined;
   #nack: Nack | undefined;
   #agentVersion = "";
   #members: MemberFeed | undefined;
@@ -153,6 +154,10 @@ export class AgentSession {
   }
   get acked(): Position | undefined {
     return this.#acked;
+  }
+  /** The agent's own number for the version that counts as `acked`. It is lower if later versions did not concern the host. */
+  get running(): Position {
+    return this.#running ?? this.#ran;
   }
   get nack(): Nack | undefined {
     return this.#nack;
@@ -393,7 +398,8 @@ export class AgentSession {
     }
     this.#deadline.cancel();
     if (answer.type === "ack") {
-      this.#acked = { epoch, version };
+      this.#acked = offered.position;
+      this.#running = offered.position;
       this.#nack = undefined;
       this.#feed?.settle(offered.view);
     } else {

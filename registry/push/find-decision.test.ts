@@ -1,12 +1,15 @@
 // From an operator's question to the host that made the decision and back, over real sessions.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { type DecisionAnswer, hostTag, SPEAKS_DECISIONS } from "../../agent/api/decisions.ts";
+import type { MeshStatus } from "../../agent/api/operator-api.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { DecisionBook } from "../../agent/observe/decision-book.ts";
 import type { Authorization } from "../../agent/policy/authorization-rules.ts";
 import { explainDecision } from "../../agent/policy/explain/explain-decision.ts";
 import { ask } from "../../test/support/config-server-client.ts";
+import { eventually } from "../../test/support/hosts.ts";
 import { serverWorkload, snapshot } from "../../test/support/mesh-fixture.ts";
+import { documentOf } from "../../test/support/pushed-mesh.ts";
 import { ReportingMesh } from "../../test/support/reporting-mesh.ts";
 import type { Position } from "../store/store.ts";
 
@@ -92,6 +95,21 @@ test("of an older version the host explains what held, and offers no edit; the s
   expect(body.explanation).toMatchObject({ verdict: "denied", admit: [] });
   expect(body.explanation?.steps.at(-1)?.name).toBe("default/told");
   expect(body.now).toMatchObject({ verdict: "denied", admit: [{ name: "default/real" }] });
+});
+
+test("a change that did not concern the host does not make its decision an older one", async () => {
+  const untilCurrent = () =>
+    eventually("vm1 is current", async () => {
+      const { version, hosts } = (await mesh.ask<MeshStatus>("GET", "/v1/status")).body;
+      return hosts.find(({ name }) => name === "vm1")?.ackedVersion === version;
+    });
+  await untilCurrent();
+  const answer = answerOf("vm1", await position());
+  await mesh.apply([documentOf("security.istio.io/v1/AuthorizationPolicy", "elsewhere/none", {})]);
+  await untilCurrent();
+  const body = await told(answer);
+  expect(body.explanation?.admit).toMatchObject([{ name: "default/real" }]);
+  expect(body.now).toBeUndefined();
 });
 
 test("of a workload that is not its own a host is told to offer nothing", async () => {

@@ -29,17 +29,14 @@ export async function findDecision(
   if (hosts.length === 0) return err(NOBODY);
   const told = await Promise.all(hosts.map(async ({ name }) => askHost(hub, name, id)));
   const found = told.find((one) => one.ok);
-  if (found?.ok === true) return ok(byOwnPolicies(found.value, hub.latest, mesh));
+  if (found?.ok === true) return ok(byOwnPolicies(found.value, { hub, mesh }));
   return told[0] ?? err(NOBODY);
 }
 
 /** Who was refused what is the host's word; what policies say of it, and above all the edit that an operator may paste, is worked out here.
  *  Of policies that hold no more only the host knows: their explanation is its word, and offers nothing. */
-function byOwnPolicies(
-  told: DecisionAnswer,
-  latest: Publication | undefined,
-  mesh: MeshSettings,
-): DecisionAnswer {
+function byOwnPolicies(told: DecisionAnswer, { hub, mesh }: FindDeps): DecisionAnswer {
+  const { latest } = hub;
   const { record, host, explanation } = told;
   const said = (reason: string): string => `its agent says: ${reason}`;
   const then = explanation && {
@@ -54,10 +51,12 @@ function byOwnPolicies(
   const found = compiledOn(host, record.to.workload, latest, mesh);
   if (found === undefined && record.cause !== "connection" && record.cause !== "authentication")
     return bare;
-  const { epoch, version } = latest.position;
-  const isSame = record.epoch === epoch && record.version === version;
+  const same = [latest.position, hub.currentNumberOf(host)].find(
+    (one) => record.epoch === one?.epoch && record.version === one.version,
+  );
+  const { epoch, version } = same ?? latest.position;
   const own = explainDecision(
-    { record, workload: isSame ? found : undefined },
+    { record, workload: same && found },
     { epoch, version, host: { name: host }, workloads: found === undefined ? [] : [found] },
   );
   if (own.explanation !== undefined || then === undefined) return own;

@@ -232,6 +232,13 @@ export class Hub {
     return session.explain(id) ?? "too_old";
   }
 
+  /** The number under which the host's agent runs the newest version. Undefined: it is away or behind. */
+  currentNumberOf(host: string): Position | undefined {
+    const session = this.#sessions.get(host);
+    const isCurrent = session?.acked !== undefined && session.acked === this.#latest?.position;
+    return isCurrent ? session.running : undefined;
+  }
+
   /** Relays an order. The error says why the agent did not answer, or why it refused. */
   async upgrade(host: string, order: UpgradeOrder): Promise<Result<UpgradeReport, string>> {
     return this.#sessions.get(host)?.upgrade(order) ?? err(NOT_CONNECTED);

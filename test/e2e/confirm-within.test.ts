@@ -1,5 +1,6 @@
 // `meshctl redirect apply --confirm-within`: the dead-man's switch of one host. test/vm/adopt.test.ts has its systemd units and a real reboot.
 import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
+import type { MeshStatus } from "../../agent/api/operator-api.ts";
 import { fullTierTest } from "../support/full-tier.ts";
 import { canRun, eventually } from "../support/hosts.ts";
 import { Mesh } from "./mesh.ts";
@@ -38,8 +39,8 @@ test("an unconfirmed apply is undone, and no agent or version repeats it", async
   mesh.startAgent("a");
   await eventually("the agent", async () => (await mesh.status("a"))?.server.isConnected);
   await mesh.meshctl("grant", "add", "a", "default/other");
-  const before = (await mesh.status("b"))?.version ?? 0;
-  await eventually("the version", async () => ((await mesh.status("a"))?.version ?? 0) >= before);
+  const { version } = JSON.parse(await mesh.meshctl("status", "-o", "json")) as MeshStatus;
+  await eventually("the version", async () => ((await mesh.status("a"))?.version ?? 0) >= version);
   expect((await mesh.redirect("a", "apply", "--boot")).stdout).toContain("was undone");
   expect((await mesh.status("a"))?.redirect.problem).toContain("was undone");
   expect(await hasRules()).toBe(false);

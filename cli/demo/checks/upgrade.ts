@@ -102,8 +102,10 @@ async function upgradeOne({ demo }: CheckContext, host: DemoHost): Promise<numbe
     fileOf(after.pid) !== fileOf(before.pid),
     () => `${host.name} runs the old file in its new process`,
   );
+  // A new session brings the server's number, also after changes that did not concern the host.
+  const { version: newest } = await demo.operator.status();
   holds(
-    after.version === before.version && after.redirect.isApplied,
+    [before.version, newest].includes(after.version) && after.redirect.isApplied,
     () =>
       `${host.name} serves version ${after.version} after its upgrade, before ${before.version}`,
   );
