@@ -279,7 +279,7 @@ export class ConfigPlane {
   /** Stores the running version although its step is pending. Resolves when it is on disk. */
   async keep(): Promise<void> {
     await this.#inTurn(async () => this.#settle?.());
-    await this.settled();
+    await this.#writer.written();
   }
 
   /** Runs the last version without a pending step again. False: it runs already. */

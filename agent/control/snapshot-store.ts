@@ -3,7 +3,7 @@
 // JSON.parse. Each file's first line names its format and the SHA-256 of what follows, so a torn or altered one is noticed,
 // told and passed over. Sources are written first: after a crash between the two the newer sources are compiled again.
 // In a large mesh small changes are appended to a third file, `changes.log`, a sealed line each. The next save() removes it.
-import { existsSync } from "node:fs";
+import { existsSync, statSync } from "node:fs";
 import { join } from "node:path";
 import type { Manifest, SignedManifest, Unit } from "../api/session.ts";
 import type { Log } from "../base/log.ts";
@@ -55,8 +55,9 @@ export interface StoredChange {
 
 export interface SnapshotStore {
   save(sources: Sources, compiled: CompiledSources): Promise<void>;
-  /** Absent: every version is saved whole. After an error, the next write must be a save(). */
-  append?(change: StoredChange): Promise<void>;
+  /** Absent: every version is saved whole. After an error, the next write must be a save().
+   *  False: nothing was written, because another process has changed the files. */
+  append?(change: StoredChange): Promise<boolean>;
   /** Undefined: there is none, it is damaged, changes were appended since, or another build wrote it, whose compiler may read policies otherwise. */
   loadCompiled(): Promise<CompiledSources | undefined>;
   loadSources(): Promise<Sources | undefined>;
@@ -75,6 +76,8 @@ export class DiskSnapshotStore implements SnapshotStore {
   readonly #build: string;
   readonly #isReadOnly: boolean;
   readonly #log: Log;
+  /** #fileState when this process last read or wrote the files. A successor that fails may have written them since. */
+  #knownState: string | undefined;
 
   /** `build`: see AGENT_BUILD. Read-only is for a process that is not the agent. */
   constructor(
@@ -95,12 +98,25 @@ export class DiskSnapshotStore implements SnapshotStore {
     const stored = withBuffers(compiled, (bytes) => Buffer.from(bytes).toString("base64"));
     await writeDurably(this.#path(COMPILED), seal(COMPILED, this.#build, stored));
     if (this.#hasChanges) await removeDurably(this.#path(CHANGES));
+    this.#knownState = this.#fileState;
   }
 
-  async append(change: StoredChange): Promise<void> {
-    if (this.#isReadOnly) return;
+  async append(change: StoredChange): Promise<boolean> {
+    if (this.#isReadOnly) return true;
+    if (this.#fileState !== this.#knownState) return false;
     const body = JSON.stringify(change);
     await appendDurably(this.#path(CHANGES), `${sha256Hex(body)} ${body}\n`);
+    this.#knownState = this.#fileState;
+    return true;
+  }
+
+  /** Changes with each save() and append(). */
+  get #fileState(): string {
+    const files = [this.#path(SOURCES), this.#path(CHANGES)];
+    return files
+      .map((path) => statSync(path, { throwIfNoEntry: false }))
+      .map((file) => `${file?.ino} ${file?.size} ${file?.mtimeMs}`)
+      .join();
   }
 
   get #hasChanges(): boolean {
@@ -117,6 +133,7 @@ export class DiskSnapshotStore implements SnapshotStore {
   async loadSources(): Promise<Sources | undefined> {
     if (!this.#isReadOnly) await removeDrafts(this.#directory);
     const saved = (await this.#load(SOURCES)) as Sources | undefined;
+    if (saved !== undefined && !this.#hasChanges) this.#knownState = this.#fileState;
     return saved && this.#hasChanges ? withChanges(saved, await this.#loadChanges()) : saved;
   }
 

@@ -34,6 +34,8 @@ export class VersionWriter {
   #onDisk: OnDisk | undefined;
   #writing: Promise<void> | undefined;
   #next: { readonly version: RunningVersion; readonly isWhole: boolean } | undefined;
+  /** Callers of written(). */
+  readonly #waiting: (() => void)[] = [];
 
   constructor(deps: { readonly store: SnapshotStore; readonly log: Log }) {
     this.#deps = deps;
@@ -47,6 +49,11 @@ export class VersionWriter {
   write(version: RunningVersion, isWhole = false): void {
     this.#next = { version, isWhole };
     this.#writing ??= this.#writeAll();
+  }
+
+  /** Resolves when the last version or a later one is on disk, or its write failed. It does not wait for changes to stop. */
+  async written(): Promise<void> {
+    if (this.#writing !== undefined) await new Promise<void>((done) => this.#waiting.push(done));
   }
 
   /** Resolves when the whole files hold the last version, or a write failed. Older agents read only those files. */
@@ -63,6 +70,7 @@ export class VersionWriter {
       const { version, isWhole } = this.#next;
       const before = isWhole ? undefined : this.#onDisk;
       this.#next = this.#onDisk = undefined;
+      const waiting = this.#waiting.splice(0);
       try {
         const appended = before && (await this.#append(version, before));
         this.#onDisk = appended ?? (await this.#save(version));
@@ -73,8 +81,10 @@ export class VersionWriter {
           { reason },
         );
       }
+      for (const done of waiting) done();
     }
     this.#writing = undefined;
+    for (const done of this.#waiting.splice(0)) done();
   }
 
   /** Undefined: the version must be saved whole. */
@@ -88,10 +98,12 @@ export class VersionWriter {
     const isFull = before.appended >= APPENDED_MAX || before.chars > APPENDED_CHARS_MAX;
     if (isFull || store.append === undefined) return undefined;
     const { units, ...manifest } = now.manifest.parsed;
-    const { pieces, added: hashes } = changeBetween(old.manifest.parsed.units, units);
+    const { pieces, added: hashes, removed } = changeBetween(old.manifest.parsed.units, units);
+    // An older agent that starts after a crash reads only the whole files.
+    if (hasSecurityPolicy(now, hashes) || hasSecurityPolicy(old, removed)) return undefined;
     const added = hashes.map((hash) => heldUnit(now.held, hash) as Unit);
     const change: StoredChange = { base: before.base, manifest, pieces, added };
-    await store.append(change);
+    if (!(await store.append(change))) return undefined;
     const chars = added.reduce((sum, { body }) => sum + body.length, before.chars);
     return { version, base: before.base, appended: before.appended + 1, chars };
   }
@@ -110,6 +122,10 @@ export class VersionWriter {
     return { version, base, appended: 0, chars: 0 };
   }
 }
+
+/** Bodies are canonical JSON, and these resources are always in the core. */
+const hasSecurityPolicy = ({ held }: RunningVersion, hashes: readonly string[]): boolean =>
+  hashes.some((hash) => held.core.get(hash)?.body.includes('"apiVersion":"security.istio.io/'));
 
 /** All its units, in the manifest's order. */
 export function unitsIn(

@@ -13,19 +13,20 @@ import {
   type Sources,
 } from "../../agent/control/snapshot-store.ts";
 import { compile } from "../../agent/policy/compile/compile.ts";
-import { hiddenKey, type Snapshot } from "../../agent/policy/snapshot.ts";
+import { hiddenKey, type Snapshot, type SnapshotParts } from "../../agent/policy/snapshot.ts";
 import { changedPlaces, wholeSnapshot } from "../../agent/policy/snapshot-parts.ts";
 import { Tables } from "../../agent/policy/tables.ts";
 import { TextPacker, unpack } from "../../agent/policy/text-packer.ts";
 import { namesOf } from "../../agent/proxy/names/names.ts";
 import { fullTierTest } from "../support/full-tier.ts";
 import { ADDRESSES, ChangingMesh, HOST, NAMES, PORTS } from "./changing-mesh.ts";
+import { DENY_ALL, REFERRING, unitOf } from "./referring-units.ts";
 
 const root = mkdtempSync(`${tmpdir()}/ironmesh-parts-`);
 afterAll(() => rmSync(root, { recursive: true }));
 
 const NO_DISK: SnapshotStore = {
-  ...{ save: async () => {}, append: async () => {}, loadPorts: async () => [] },
+  ...{ save: async () => {}, append: async () => true, loadPorts: async () => [] },
   ...{ loadCompiled: async () => undefined, loadSources: async () => undefined },
 };
 const diskAt = (stateDir: string, build = "now") =>
@@ -62,6 +63,12 @@ class Host {
     const has = new Set(this.plane.unitHashes);
     const arrived = all.flatMap((unit) => (has.has(unit.hash) ? [] : [[unit.hash, unit] as const]));
     return this.plane.accept(manifest, signed, new Map(arrived));
+  }
+
+  /** Resolves when the version is on disk. */
+  async store(version: number, all: readonly Unit[]): Promise<void> {
+    await this.accept(version, all);
+    await this.plane.keep();
   }
 
   async boot(): Promise<this> {
@@ -205,10 +212,39 @@ function unitsAt(version: number, ...more: readonly Unit[]): readonly Unit[] {
     ...{ serviceAccount: "n", labels: {}, weight: 1, ports: [{ port: 80, targetPort: 80 }] },
   };
   const endpoints = [{ ...endpoint, hasAgent: true }];
-  const body = JSON.stringify({ is: "endpoints", service: "n.default.mesh", endpoints });
-  const hash = new Bun.CryptoHasher("sha256").update(body).digest("hex");
-  return [...first.slice(0, -1), { hash, body }, ...more];
+  const last = unitOf({ is: "endpoints", service: "n.default.mesh", endpoints });
+  return [...first.slice(0, -1), last, ...more];
 }
+
+test("each kind of reference holds as in a whole compile, when it comes and when it goes", async () => {
+  const [packing, plain] = [new Host(0), new Host(Number.POSITIVE_INFINITY)];
+  const counts = [...REFERRING.keys(), REFERRING.length];
+  const added = counts.map((count) => REFERRING.slice(0, count));
+  const removed = counts.map((count) => REFERRING.slice(0, -count - 1));
+  for (const [at, more] of [...added, ...removed].entries()) {
+    const units = unitsAt(1, ...more);
+    for (const host of [packing, plain]) expect((await host.accept(at + 1, units)).ok).toBe(true);
+    expect(packing.snapshot.parts).toBeDefined();
+    expect([at, contentOf(packing.snapshot)]).toEqual([at, contentOf(plain.snapshot)]);
+  }
+});
+
+test("the resolver unpacks a part once for all its names", async () => {
+  const host = new Host(0);
+  await host.accept(1, unitsAt(1, ...REFERRING.slice(0, 1)));
+  const parts = host.snapshot.parts as SnapshotParts;
+  let unpacked = 0;
+  const table = {
+    ...parts.table,
+    get dictionary() {
+      unpacked++;
+      return parts.table.dictionary;
+    },
+  };
+  const resolve = namesOf({ services: [], parts: { ...parts, table } });
+  for (const name of ["a", "n"]) expect(resolve(`${name}.default.mesh`)).not.toBe("not_ours");
+  expect(unpacked).toBe(1);
+});
 
 test("a change of endpoints compiles one service beside the host's own, and a question opens one", async () => {
   const host = new Host(0);
@@ -250,19 +286,8 @@ test("a pending step is undone in packed services too", async () => {
 /** Three versions, two of them appended. `crashed`: a copy of the files at that moment. */
 async function storedThree() {
   const stateDir = mkdtempSync(`${root}/state-`);
-  const disk = diskAt(stateDir);
-  let written = Promise.withResolvers<void>();
-  const store = {
-    ...NO_DISK,
-    save: (...what) => disk.save(...what).then(written.resolve),
-    append: (change) => disk.append(change).then(written.resolve),
-  } satisfies SnapshotStore;
-  const host = new Host(0, store);
-  for (const version of [1, 2, 3]) {
-    written = Promise.withResolvers();
-    await host.accept(version, unitsAt(version));
-    await written.promise;
-  }
+  const host = new Host(0, diskAt(stateDir));
+  for (const version of [1, 2, 3]) await host.store(version, unitsAt(version));
   const crashed = `${stateDir}-crashed`;
   cpSync(stateDir, crashed, { recursive: true });
   return { host, stateDir, crashed, log: `${crashed}/snapshot/changes.log` };
@@ -276,6 +301,42 @@ test("after a crash the agent serves the last appended version, never the older 
   expect(contentOf(next.snapshot)).toEqual(contentOf(host.snapshot));
   await next.plane.settled();
   expect(existsSync(log)).toBe(false);
+});
+
+test("a change of a security policy reaches the whole files, which an older agent reads", async () => {
+  const { host, stateDir } = await storedThree();
+  for (const [at, more] of [[DENY_ALL], []].entries()) {
+    await host.store(4 + at, unitsAt(3, ...more));
+    expect(existsSync(`${stateDir}/snapshot/changes.log`)).toBe(false);
+  }
+});
+
+test.each([
+  ["appended to", "now"],
+  ["rewritten", "other"],
+])("no change is lost after a failed successor has %s the files", async (_, build) => {
+  const { host, stateDir } = await storedThree();
+  await host.plane.settled();
+  const successor = await new Host(0, diskAt(stateDir, build)).boot();
+  await successor.store(4, [...REFERRING.slice(0, 1), ...unitsAt(4)]);
+  if (build === "other") await successor.plane.settled();
+  await host.store(5, unitsAt(5));
+  const next = await new Host(0, diskAt(stateDir)).boot();
+  expect(next.plane.unitHashes).toEqual(host.plane.unitHashes);
+  await next.plane.settled();
+});
+
+test("a step is kept while changes go on", async () => {
+  let version = 1;
+  const change = async (): Promise<void> => {
+    if (version < 12) await host.accept(++version, unitsAt(version));
+  };
+  const host: Host = new Host(0, { ...NO_DISK, append: () => change().then(() => true) });
+  await host.store(1, unitsAt(1));
+  await change();
+  await host.plane.keep();
+  expect(version).toBeLessThan(12);
+  await host.plane.settled();
 });
 
 test("a torn last change leaves the version before it", async () => {

@@ -1,5 +1,5 @@
 // Which services a unit can concern, by the first labels of their hosts. All names of a service share that label, so a name resolves the same
-// way whether or not services of other labels are compiled. An answer may be too wide, never too narrow: test/parts/ compares with whole compiles.
+// way whether or not services of other labels are compiled. An answer may be too wide, never too narrow: test/golden/parts.test.ts compares with whole compiles.
 import type { ResourceDocument, UnitBody } from "../../api/session.ts";
 import { type Labels, labelsHold } from "../labels.ts";
 import { labelOf } from "../snapshot-parts.ts";
@@ -46,10 +46,8 @@ const POLICIES = [
   ...["AuthorizationPolicy", "RequestAuthentication", "RateLimit", "ConcurrencyLimit"],
   ...["ProxyConfig", "WorkloadEntry"],
 ];
-/** They change only this host's workloads and gateways, and the services that they name. */
-const NAMING = [
-  ...["Workload", "Rollout", "GatewayClass", "ListenerSet", "ReferenceGrant", "BackendTLSPolicy"],
-];
+/** They change only this host's workloads and gateways, and the services that they name. A ReferenceGrant may cover services without naming them. */
+const NAMING = ["Workload", "Rollout", "GatewayClass", "ListenerSet", "BackendTLSPolicy"];
 
 function ofResource({ kind, metadata, spec }: ResourceDocument, context?: ReachContext): Reach {
   const at = (...names: string[]): unknown[] => valuesAt(spec, names);

@@ -230,20 +230,22 @@ export function namesOf({
   return (name) => table.get(name) ?? packed?.(name) ?? "not_ours";
 }
 
-/** Labels whose names are kept unpacked. Programs may resolve thousands of names that they never dial. */
-const LABELS_MAX = 256;
+/** Parts whose names are kept unpacked. Programs may resolve thousands of names that they never dial. */
+const PARTS_MAX = 256;
 
 function packedNames(table: PackedTable): ResolveName {
-  const byLabel = new Map<string, ResolveName>();
+  const byPart = new Map<number, ResolveName>();
   return (name) => {
-    const label = labelOf(name);
-    const known = byLabel.get(label);
-    if (known !== undefined) return known(name);
-    const services = idsAt(table, label).flatMap((id) => readRow<Part>(table, id)?.services ?? []);
-    if (services.length === 0) return "not_ours";
-    if (byLabel.size >= LABELS_MAX) byLabel.clear();
-    const resolve = namesOf({ services });
-    byLabel.set(label, resolve);
-    return resolve(name);
+    for (const id of idsAt(table, labelOf(name))) {
+      let resolve = byPart.get(id);
+      if (resolve === undefined) {
+        resolve = namesOf({ services: readRow<Part>(table, id)?.services ?? [] });
+        if (byPart.size >= PARTS_MAX) byPart.clear();
+        byPart.set(id, resolve);
+      }
+      const found = resolve(name);
+      if (found !== "not_ours") return found;
+    }
+    return "not_ours";
   };
 }
