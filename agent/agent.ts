@@ -556,7 +556,7 @@ export class Agent {
         })),
       members: () => ({
         observer: this.#control?.host.host ?? "",
-        members: this.#pool.members,
+        ...this.#pool.report,
       }),
       names: () => this.#names.names,
       metrics: () => renderPrometheus([...this.#threads.series, ...this.#generations.older.series]),

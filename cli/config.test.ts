@@ -48,7 +48,7 @@ beforeAll(async () => {
       },
     ],
     names: () => names,
-    members: () => ({ observer: "web", members: [] }),
+    members: () => ({ observer: "web", members: [], unlisted: 9_000 }),
     metrics: () => "",
     isReady: () => true,
     renew: () => 0,
@@ -69,6 +69,11 @@ test("an agent without a configuration says so", async () => {
   snapshot = undefined;
   const ran = await config("routes");
   expect(ran).toMatchObject({ exitCode: 1, err: expect.stringContaining("no snapshot yet") });
+});
+
+test("members --agent says how many members of a large pool it does not show", async () => {
+  const { err } = await meshctl(["members", "--admin", admin]);
+  expect(err).toContain("9000 more members are not shown");
 });
 
 test("services, routes and endpoints are shown as the agent runs them", async () => {

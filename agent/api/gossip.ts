@@ -103,4 +103,6 @@ export interface MembersAnswer {
   /** Whose view this is. */
   readonly observer: string;
   readonly members: readonly MemberReport[];
+  /** Further members of a large pool, which this agent has not asked or heard of. Absent: none. */
+  readonly unlisted?: number;
 }

@@ -1,5 +1,5 @@
 // This host's seat in the gossip pool, and what the pool says of others as data threads read it.
-import { GOSSIP_PORT, SERVER_MEMBER } from "../api/gossip.ts";
+import { GOSSIP_PORT, type MembersAnswer, SERVER_MEMBER } from "../api/gossip.ts";
 import type { Clock, Random, Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import type { Slots } from "../base/slots.ts";
@@ -54,8 +54,10 @@ export class GossipPool {
     });
   }
 
-  get members(): GossipSession["members"] {
-    return this.#session?.members ?? [];
+  get report(): Omit<MembersAnswer, "observer"> {
+    const members = this.#session?.members ?? [];
+    const unlisted = (this.#session?.size ?? 0) - members.length;
+    return { members, ...(unlisted > 0 ? { unlisted } : {}) };
   }
 
   get trouble(): GossipSession["trouble"] {

@@ -140,6 +140,11 @@ export class GossipSession {
       .sort((a, b) => (a.name < b.name ? -1 : 1));
   }
 
+  /** Other members of the pool. `members` may have fewer. */
+  get size(): number {
+    return this.#swim.size;
+  }
+
   /** Undefined: this host's clock is right, as far as the pool can tell. */
   get trouble(): Trouble | undefined {
     return this.#trouble;

@@ -24,11 +24,15 @@ const RELOOK_MS = 1_000;
 const RELOOK_MS_PER_MEMBER = 2;
 /** For members that never answered this one, in a sparse table. A member that returns announces itself. */
 const RELOOK_MAX_MS = 600_000;
+/** The pause grows by at least this for each further unreachable member. So all of them together cost about four questions a second at most. */
+const RELOOK_MS_PER_UNREACHABLE = 250;
 /** A suspicion is held this long for each tenfold of SMALL_POOL_MAX: 1.2 s with 1,000 members, 3.2 s with 10,000. */
 const HOLD_MS_PER_DECADE = 2_000;
 /** A member that refuted its death so recently is flapping, and its next suspicion is held longer. */
 const FLAP_MS = 300_000;
 const FLAP_FACTOR = 4;
+/** Finding a death and spreading it take up to 3 s more, and all callers must know of it within 8 s. */
+const HOLD_MAX_MS = 4_800;
 /** If thirds have not answered by then, the fault is this member's own. */
 const THIRDS_MAX_MS = 2_500;
 const ASK_AGAIN_MS = 550;
@@ -40,8 +44,8 @@ const LOOKS_EVERY_MS = 125;
 export class FollowUps {
   readonly #deps: FollowUpsDeps;
   readonly #held = new Set<Member>();
-  /** Identifies the newest schedule of each member. */
-  readonly #schedules = new WeakMap<Member, object>();
+  /** Identifies the newest schedule of each unreachable member. */
+  readonly #schedules = new Map<Member, object>();
   readonly #rumoured = new Set<Member>();
   #looks = 0;
 
@@ -51,20 +55,13 @@ export class FollowUps {
 
   /** After a look without an answer: asks until the member answers. */
   lookAgain(member: Member): void {
-    const { table, after } = this.#deps;
-    const steadyMs = (): number => Math.max(RELOOK_MS, RELOOK_MS_PER_MEMBER * table.size);
-    const schedule = {};
-    this.#schedules.set(member, schedule);
-    const askAfter = (pauseMs: number): void =>
-      after(pauseMs, () => {
-        if (!member.isUnreachable || !table.has(member)) return;
-        if (this.#schedules.get(member) !== schedule) return;
-        this.#askAgain(member);
-        const maxMs = table.isSparse && !member.wasHeard ? RELOOK_MAX_MS : steadyMs();
-        askAfter(Math.min(2 * pauseMs, maxMs));
-      });
-    askAfter(member.isGivenUp ? steadyMs() : RELOOK_MS);
-    if (table.isLarge) this.#confirm(member, THIRDS_TRIES);
+    this.#schedule(member, member.isGivenUp ? this.#steadyMs : RELOOK_MS);
+    if (this.#deps.table.isLarge) this.#confirm(member, THIRDS_TRIES);
+  }
+
+  /** The member has answered. */
+  reached(member: Member): void {
+    this.#schedules.delete(member);
   }
 
   /** The member gave a sign of life: asks it now, if it is unreachable. At most once a second. */
@@ -74,9 +71,10 @@ export class FollowUps {
     member.probedMs = nowMs;
     this.#deps.ping(member);
     this.#deps.pingByStream(member);
+    this.#schedule(member, RELOOK_MS);
   }
 
-  /** Checks a rumour of a large pool, now or as soon as the bound on looks allows. */
+  /** Checks a rumour, now or as soon as the bound on looks allows. */
   check(member: Member): void {
     if (this.#looks >= LOOKS_AT_ONCE) {
       this.#rumoured.add(member);
@@ -95,7 +93,8 @@ export class FollowUps {
     member.forgetThirds();
     const sinceMs = nowMs();
     const factor = sinceMs - member.returnedMs < FLAP_MS ? FLAP_FACTOR : 1;
-    const holdMs = factor * HOLD_MS_PER_DECADE * Math.log10(table.size / SMALL_POOL_MAX);
+    const decades = Math.log10(table.size / SMALL_POOL_MAX);
+    const holdMs = Math.min(HOLD_MAX_MS, factor * HOLD_MS_PER_DECADE * decades);
     let firstAwakeMs: number | undefined;
     const step = (): void => {
       const atMs = awakeMs();
@@ -115,6 +114,29 @@ export class FollowUps {
       after(ASK_AGAIN_MS, step);
     };
     step();
+  }
+
+  get #steadyMs(): number {
+    return Math.max(RELOOK_MS, RELOOK_MS_PER_MEMBER * this.#deps.table.size);
+  }
+
+  /** Replaces the member's schedule. Each pause is twice the last, up to a bound. */
+  #schedule(member: Member, firstMs: number): void {
+    const { table, after } = this.#deps;
+    const schedule = {};
+    this.#schedules.set(member, schedule);
+    // Members that fell silent together drift apart.
+    const spread = 1 + member.place / 2 ** 32;
+    const askAfter = (pauseMs: number): void =>
+      after(pauseMs, () => {
+        if (this.#schedules.get(member) !== schedule) return;
+        if (!member.isUnreachable || !table.has(member)) return void this.#schedules.delete(member);
+        this.#askAgain(member);
+        const aloneMs = table.isSparse && !member.wasHeard ? RELOOK_MAX_MS : this.#steadyMs;
+        const sharedMs = RELOOK_MS_PER_UNREACHABLE * (this.#schedules.size - 1) * spread;
+        askAfter(Math.min(2 * pauseMs, Math.max(aloneMs, sharedMs)));
+      });
+    askAfter(firstMs);
   }
 
   #askAgain(member: Member): void {

@@ -307,6 +307,7 @@ export class Prober {
     member.rttMs = this.#smoothed(member, rttMs);
     member.heardMs = this.#now;
     member.isUnreachable = false;
+    this.followUps.reached(member);
     member.isLeaving = isLeaving;
     if (isNews) this.#deps.onSeen(member);
   }

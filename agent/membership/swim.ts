@@ -168,6 +168,10 @@ export class Swim {
       .filter((one) => !this.#table.isSparse || one.known !== undefined || one.isUnreachable)
       .map((member) => member.view(poolMs));
   }
+  /** Other members that the server lists. */
+  get size(): number {
+    return this.#table.size;
+  }
   /** Nobody answers where it should be. */
   isSilent(name: string): boolean {
     return this.#table.peek(name)?.isSilent ?? false;
@@ -214,7 +218,7 @@ export class Swim {
     this.#meet(from);
     // First the claims: a suspect that is pinged refutes in its answer.
     this.#hearClaims({ message, claims });
-    if (this.#table.isLarge && message.is !== "ack") this.#prober.followUps.recheck(from);
+    if (message.is !== "ack") this.#prober.followUps.recheck(from);
     switch (message.is) {
       case "ping":
         if (message.to === this.#table.self) this.#say(from, this.#ack(message.nonce));
@@ -292,7 +296,7 @@ export class Swim {
       }
       return;
     }
-    if (claim.status === "alive" && this.#table.isLarge) this.#welcomeBack(member);
+    if (claim.status === "alive") this.#welcomeBack(member);
     this.#believe(member, claim, isRumour);
     if (claim.status === "alive") this.#lookBack(member);
     else this.#check(member);
@@ -300,17 +304,16 @@ export class Swim {
 
   #check(member: Member): void {
     this.#unchecked.delete(member);
-    if (!this.#table.isLarge) this.#prober.look(member);
-    else if (member.wasHeard || (this.#deps.isCalled?.(member.name) ?? true))
+    if (!this.#table.isLarge || member.wasHeard || (this.#deps.isCalled?.(member.name) ?? true))
       this.#prober.followUps.check(member);
     else this.#unchecked.add(member);
   }
 
-  /** Large pools ask an unreachable member rarely, so its refutation has to end that state. */
+  /** An unreachable member may be asked rarely, so its refutation has to end that state. */
   #welcomeBack(member: Member): void {
     this.#unchecked.delete(member);
     if (member.known?.status === "dead") member.returnedMs = this.#deps.clock.nowMs();
-    if (member.wasHeard) this.#prober.followUps.recheck(member);
+    if (member.wasHeard || !this.#table.isLarge) this.#prober.followUps.recheck(member);
     else if (member.known !== undefined) {
       member.isUnreachable = false;
       member.forgetThirds();
@@ -348,6 +351,7 @@ export class Swim {
     const { name, known } = member;
     const incarnation = known?.incarnation ?? 0;
     this.#believe(member, { name, status: "dead", incarnation, by: this.#table.self }, false);
+    if (member.isUnreachable && !member.wasHeard) this.#prober.followUps.check(member);
   }
 
   #seen(member: Member): void {

@@ -42,6 +42,10 @@ async function members(around: Surroundings, options: MembersOptions): Promise<v
   await print(around.terminal, options.output, answer, () =>
     membersTable(answer, around.terminal.nowMs()),
   );
+  if (answer.unlisted !== undefined)
+    around.terminal.err(
+      `${answer.unlisted} more members are not shown: in a large pool an agent talks to only a few. \`meshctl members\` lists all.`,
+    );
 }
 
 function membersTable({ observer, members }: MembersAnswer, nowMs: number): Table {

@@ -12,12 +12,13 @@ const FIRST_SECONDS = 10;
 export function checkGossip(facts: Facts): readonly Finding[] {
   const agent = agentOf(facts);
   if (agent === undefined) return [];
-  const { members } = agent.members;
-  if (members.length === 0) return [ok("pool", "this host is alone in the pool")];
+  const { members, unlisted = 0 } = agent.members;
+  const size = members.length + unlisted;
+  if (size === 0) return [ok("pool", "this host is alone in the pool")];
   const named = (names: readonly string[]): string =>
     `${names.slice(0, NAMED_MAX).join(", ")}${names.length > NAMED_MAX ? ` and ${names.length - NAMED_MAX} more` : ""}`;
   if (agent.status.uptimeSeconds < FIRST_SECONDS)
-    return [ok("pool", `${members.length} other members; the agent has only just begun to listen`)];
+    return [ok("pool", `${size} other members; the agent has only just begun to listen`)];
   // A server in another network may be reached by HTTPS alone.
   const mayBeFar = ({ name }: { readonly name: string }): boolean =>
     name === SERVER_MEMBER && facts.gateways.length > 0;
@@ -50,5 +51,6 @@ export function checkGossip(facts: Facts): readonly Finding[] {
         ]
       : []),
   ];
-  return findings.length > 0 ? findings : [ok("pool", `${members.length} other members are heard`)];
+  const heard = unlisted === 0 ? size : `${members.length} of ${size}`;
+  return findings.length > 0 ? findings : [ok("pool", `${heard} other members are heard`)];
 }

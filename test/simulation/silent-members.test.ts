@@ -1,0 +1,69 @@
+// Members that are listed but do not answer: their cost to the others, and how soon their return is seen.
+import { expect, spyOn, test } from "bun:test";
+import { SeededRandom } from "../../agent/base/clock.ts";
+import { FollowUps } from "../../agent/membership/follow-ups.ts";
+import type { Member } from "../../agent/membership/member.ts";
+import { MemberTable } from "../../agent/membership/member-table.ts";
+import { Roster } from "../../agent/membership/roster.ts";
+import { VirtualClock } from "../support/virtual-clock.ts";
+import { type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";
+
+const poolOf = (members: number): SimulatedPool =>
+  new SimulatedPool({ members, seed: 1, loss: 0, delayMaxMs: 2, isUnsealed: true });
+
+test.each([
+  ["never started", 0],
+  ["died", 3_000],
+])("40 members that %s cost few dials, and one that starts is seen at once", (_, lifeMs) => {
+  const pool = poolOf(43);
+  const [observer, sleeper] = [pool.nodes[0], pool.nodes[3]] as [SimulatedNode, SimulatedNode];
+  if (lifeMs > 0) pool.clock.pass(lifeMs);
+  for (const node of pool.nodes.slice(3)) node.crash();
+  pool.clock.pass(60_000);
+  const [dials, datagrams] = [spyOn(observer, "ask"), spyOn(observer, "send")];
+  pool.clock.pass(60_000);
+  expect(dials.mock.calls.length / 60).toBeWithin(1, 4.5);
+  expect(datagrams.mock.calls.length / 60).toBeLessThan(30);
+  sleeper.start();
+  const isSeen = (): boolean =>
+    observer.views.some((one) => one.name === "vm-3" && one.rttMs !== undefined && !one.isDown);
+  expect(pool.msUntil(isSeen, 30_000)).toBeLessThan(3_000);
+});
+
+test("two halves that were cut apart for long find each other within seconds", () => {
+  const pool = poolOf(24);
+  pool.clock.pass(3_000);
+  for (const { name: a } of pool.nodes.slice(0, 12))
+    for (const { name: b } of pool.nodes.slice(12)) pool.cuts.add(`${a}>${b}`).add(`${b}>${a}`);
+  pool.clock.pass(30_000);
+  expect(pool.nodes.map(({ lowered }) => lowered.size)).toEqual(pool.nodes.map(() => 12));
+  pool.cuts.clear();
+  expect(pool.msUntil(() => pool.disagreement() === undefined, 30_000)).toBeLessThan(3_000);
+});
+
+test("with 10,000 members, the death of a host that has just returned is held back for 5 s at most", () => {
+  const clock = new VirtualClock();
+  const table = new MemberTable({ name: "self" }, new SeededRandom(1));
+  const names = Array.from({ length: 10_000 }, (_, i) => `vm-${i}`);
+  table.replace(Roster.of(names.map((name) => ({ name, address: "10.0.0.1", port: 1 }))));
+  const member = table.get("vm-0") as Member;
+  member.known = { status: "alive", incarnation: 1, sinceMs: clock.nowMs() };
+  member.returnedMs = clock.nowMs();
+  member.isUnreachable = true;
+  const dead: Member[] = [];
+  new FollowUps({
+    table,
+    nowMs: () => clock.nowMs(),
+    awakeMs: () => clock.nowMs(),
+    after: (ms, task) => clock.after(ms, task),
+    ...{ look() {}, ping() {}, pingByStream() {} },
+    askOthers(one) {
+      for (const third of ["vm-1", "vm-2"]) one.noteThird(third, false);
+    },
+    onDead: (one) => dead.push(one),
+  }).hold(member);
+  clock.pass(4_000);
+  expect(dead).toEqual([]);
+  clock.pass(1_000);
+  expect(dead).toEqual([member]);
+});
