@@ -95,7 +95,8 @@ export class Machine {
     const log = openSync(join(this.#directory, "console.log"), "a");
     const command = [
       ...["systemd-nspawn", "--quiet", "--register=no", "--keep-unit", "--boot"],
-      ...[`--directory=${this.path("")}`, `--machine=${this.name}`, `--hostname=${this.name}`],
+      ...[`--directory=${this.path("")}`, `--hostname=${this.name}`],
+      `--machine=${this.name}-${process.pid}`, // Runs beside each other must not share nspawn's directories.
       `--network-namespace-path=/run/netns/${this.#namespace}`,
       ...["--capability=CAP_NET_ADMIN,CAP_NET_RAW", "--resolv-conf=off", "--timezone=off"],
       ...["--link-journal=no", "--console=pipe", "--kill-signal=SIGRTMIN+3"],
