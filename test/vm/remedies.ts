@@ -43,6 +43,7 @@ export const FAULTS: { readonly [check: string]: readonly Fault[] } = {
 export const BY_HAND: { readonly [check: string]: string } = {
   "agent/closed": "needs a newer agent",
   "agent/member": "the server's words: test/e2e/copies.test.ts",
+  "agent/old-processes": "a person chooses which clients reconnect: test/e2e/old-processes.test.ts",
   "agent/refused": "a person mends the resource",
   "agent/serving": "points to where the reason stands",
   "agent/threads": "a bug to report",
@@ -63,6 +64,7 @@ export const BY_HAND: { readonly [check: string]: string } = {
   "host/open-files": "the machine's limit",
   "host/root": "asks for root",
   "kernel/io_uring": "the machine's switch",
+  "kernel/selinux": "points to the log; machines of the tests have no SELinux",
   "kernel/version": "needs another kernel",
   "leftovers/chains": "test/netns/check.test.ts does what it says",
   "leftovers/demo": "of a demo that was killed",
@@ -88,6 +90,7 @@ export const BY_HAND: { readonly [check: string]: string } = {
   "server/trust": "the CA was made anew, or somebody else answers",
   "server/version": "needs another version",
   "trust/roots": "the CA ends",
+  "workloads/bridge": "a person chooses the networks of tasks",
   "workloads/address": "a person changes the app or the Workload",
   "workloads/conflict": "a person changes the Workload",
   "workloads/confined": "machines of the tests filter no unit's packets",
