@@ -12,7 +12,7 @@ import type { Log } from "../../agent/base/log.ts";
 import type { Store } from "../store/store.ts";
 
 export const PRESENCE_LOOK_MS = 3_000;
-/** Agents arrive at one server this far apart, on average. A new session costs the server about half of it in CPU time. */
+/** Agents arrive at one server this far apart, on average. A new session costs about that much CPU time on a slow core. */
 const ARRIVAL_GAP_MS = 4;
 /** Below this an agent's own back-off spreads as much. */
 const SPREAD_MS_MIN = 128;
