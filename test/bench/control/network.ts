@@ -15,6 +15,7 @@ export function enterNamespaces(): void {
   shell(`
     mkdir -p /run/netns; mount -t tmpfs none /run/netns
     ip link set lo up
+    sysctl -qw net.ipv4.ip_forward=1
     ip route add local 10.80.0.0/16 dev lo
     ip address add ${CONSUL_ADDRESS}/32 dev lo`);
 }
@@ -50,10 +51,9 @@ export function addMachine(isServer = false): Machine {
 export const cutFromConsul = ({ namespace }: Machine): void =>
   shell(`ip link set ${namespace.replace("machine", "eth1")} down`);
 
-/** Lets machines reach each other, and gives them a resolv.conf that does not depend on this machine's. Nothing answers there. */
-export function forwardBetweenMachines(directory: string): void {
+/** Gives all machines a resolv.conf that does not depend on this machine's. Nothing answers there. */
+export function ownResolver(directory: string): void {
   shell(`
-    sysctl -qw net.ipv4.ip_forward=1
     echo nameserver 10.80.255.1 > ${directory}/resolv.conf; chmod 644 ${directory}/resolv.conf
     mount --bind ${directory}/resolv.conf /etc/resolv.conf`);
 }

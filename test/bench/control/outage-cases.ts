@@ -186,7 +186,7 @@ class Outage {
     return {
       ...{ currentMs, behind, failed: this.#failed, slowestMs: this.#slowestMs },
       perSecond: Math.max(0, ...opened.map(inSecond)) / survivors.length,
-      lost: opened.length + without - this.#moving,
+      lost: Math.max(0, opened.length + without - this.#moving),
     };
   }
 

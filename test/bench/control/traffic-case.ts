@@ -11,7 +11,7 @@ import { PublicPlace } from "../../support/public-place.ts";
 import { startConsulServers } from "./consul-servers.ts";
 import type { Figure } from "./figures.ts";
 import type { Contender } from "./fleet.ts";
-import { addressOfHost, forwardBetweenMachines } from "./network.ts";
+import { addressOfHost, ownResolver } from "./network.ts";
 import { inLanes } from "./prepared-mesh.ts";
 import { RealHost } from "./real-host.ts";
 import { Server } from "./server.ts";
@@ -35,7 +35,7 @@ export async function traffic(contender: Contender, count: number): Promise<Figu
     meshctl: place.copy(executable, "meshctl"),
     app: await place.program(new URL("./calling-app.ts", import.meta.url).pathname),
   };
-  forwardBetweenMachines(place.directory);
+  ownResolver(place.directory);
   createServer({ keepAliveTimeout: 0 }, (from, to) => to.end(from.socket.localAddress)).listen(
     BACKEND.http,
     "0.0.0.0",
