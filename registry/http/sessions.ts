@@ -82,13 +82,13 @@ export class Sessions {
     const localAddress = socket.localAddress?.replace(/^::ffff:/, "");
     const ownAddresses = addressesIn(request.headers[ADDRESSES_HEADER]);
     this.#server.handleUpgrade(request, socket, head, (ws) =>
-      this.#serve(ws, { host: name, remoteAddress, localAddress, ownAddresses }),
+      this.#serve(ws, socket, { host: name, remoteAddress, localAddress, ownAddresses }),
     );
   }
 
-  #serve(ws: WebSocket, who: AgentPeer): void {
+  #serve(ws: WebSocket, socket: TLSSocket, who: AgentPeer): void {
     const { host } = who;
-    const session = this.#deps.hub.connect(who, socketOf(ws, this.#deps));
+    const session = this.#deps.hub.connect(who, socketOf(ws, socket, this.#deps));
     if (session === undefined) {
       ws.close(1013, "this server has all the sessions it takes");
       return;
@@ -139,7 +139,11 @@ const SIGNS_OF_LIFE = ["ping", "pong", "message"] as const;
 /** Also where the last sign is old: what came while this process was busy is read first. */
 const ANSWER_MIN_MS = 250;
 
-function socketOf(ws: WebSocket, { clock, timers }: SessionsDeps): SessionSocket {
+function socketOf(
+  ws: WebSocket,
+  socket: TLSSocket,
+  { clock, timers }: SessionsDeps,
+): SessionSocket {
   let heardAtMs = clock.nowMs();
   for (const sign of SIGNS_OF_LIFE)
     ws.on(sign, () => {
@@ -148,6 +152,9 @@ function socketOf(ws: WebSocket, { clock, timers }: SessionsDeps): SessionSocket
   return {
     send: (text) =>
       new Promise((resolve, reject) => {
+        // All messages of one turn share one TLS record and one system call.
+        socket.cork();
+        process.nextTick(() => socket.uncork());
         ws.send(text, (cause) => (cause ? reject(cause) : resolve()));
       }),
     close: (code, reason) => ws.close(code, reason),

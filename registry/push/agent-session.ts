@@ -190,7 +190,7 @@ export class AgentSession {
     return this.#feed?.isFlat === true;
   }
 
-  /** A new version may be there; sent now, or when the one under way is answered. True: it is being sent. */
+  /** A new version may be there; sent now, or when the one under way is answered. True: it is being sent, after any news of the gossip pool. */
   offer(): boolean {
     const [publication, feed] = [this.#deps.latest(), this.#feed];
     if (this.#state !== "current" || publication === undefined || feed === undefined) return false;
@@ -369,6 +369,7 @@ export class AgentSession {
   async #send(feed: VersionFeed, position: Position, view: HostView, edit: Edit): Promise<void> {
     try {
       const { ahead, last } = await feed.transfer(position, view, edit);
+      this.offerGossip(); // in the same turn, so that both messages share one write
       for (const message of ahead) await this.#tell(message);
       // The answer can be here before send() resolves.
       if (this.#state === "sending") this.#state = "awaiting";

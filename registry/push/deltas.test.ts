@@ -1,5 +1,6 @@
 // What a change costs on the wire, and when a host counts as current.
 import { afterEach, beforeEach, expect, test } from "bun:test";
+import { fullTierTest } from "../../test/support/full-tier.ts";
 import { documentOf, fillerOf, PushedAgent, PushedMesh } from "../../test/support/pushed-mesh.ts";
 import { SqliteStore } from "../store/sqlite.ts";
 import { granted, readyWith } from "./host-changes.ts";
@@ -145,3 +146,64 @@ test("a rule is refused when a later change makes it apply, and it is wrong", as
   const refused = await world.apply([workload("shop/vault", ["a"], 1002, { services })]);
   expect(JSON.stringify(refused)).toContain("within none of this resource's hosts");
 });
+
+test("a rule is told that another has its host, also where that host is no service", async () => {
+  const http = [{ route: [{ destination: { host: "web" } }] }];
+  const rule = (ref: string, more: object) =>
+    documentOf("networking.istio.io/v1/VirtualService", ref, {
+      hosts: ["none.example.org"],
+      ...more,
+    });
+  await apply(rule("shop/first", { http }));
+  const applied = await world.apply([
+    rule("shop/second", { http: [{ directResponse: { status: 404 } }] }),
+  ]);
+  expect(JSON.stringify(applied)).toContain("VirtualService shop/first");
+});
+
+fullTierTest()(
+  "a writer cannot take more than half of the shared counters in small steps",
+  async () => {
+    const many = <T>(length: number, one: (i: number) => T): T[] =>
+      Array.from({ length }, (_, i) => one(i));
+    const accepted: boolean[] = [];
+    // Each step needs 5 counters for each of 250 endpoints and 64 subsets: 80,000 of the writers' 524,288.
+    for (let step = 0; step < 7; step++) {
+      const host = `db-${step}.example.com`;
+      const made = (kind: string, spec: object) =>
+        documentOf(`networking.istio.io/v1/${kind}`, `shop/db-${step}`, spec);
+      const documents = [
+        made("ServiceEntry", {
+          ...{ hosts: [host], resolution: "STATIC" },
+          ports: [{ number: 80, name: "http", protocol: "HTTP" }],
+          endpoints: many(250, (i) => ({ address: `10.1.${step}.${i + 1}` })),
+        }),
+        made("DestinationRule", {
+          host,
+          subsets: many(64, (i) => ({
+            name: `s${i}`,
+            trafficPolicy: { outlierDetection: { consecutive5xxErrors: i + 1 } },
+          })),
+        }),
+        made("VirtualService", {
+          hosts: [host],
+          http: many(64, (i) => ({
+            match: [{ uri: { exact: `/${i}` } }],
+            route: [{ destination: { host, subset: `s${i}` } }],
+          })),
+        }),
+      ];
+      const applied = await world.mesh.apply({
+        documents,
+        who: "bob",
+        isDryRun: false,
+        isByWriter: true,
+      });
+      if (!applied.ok)
+        expect(JSON.stringify(applied)).toContain("half of an agent's shared counters");
+      accepted.push(applied.ok);
+    }
+    expect(accepted).toEqual([true, true, true, true, true, true, false]);
+  },
+  120_000,
+);

@@ -3,12 +3,10 @@
 import { ROOT_NAMESPACE, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/session.ts";
 import type { Problem } from "../../agent/base/result.ts";
-import { GUARDING, isGateway, isWide, ROUTING } from "./trial-slice.ts";
+import { GUARDING, hostsIn, isGateway, isWide, ROUTING } from "./trial-slice.ts";
 import type { Publication } from "./units.ts";
 
 interface Reach {
-  readonly host?: string;
-  readonly hosts?: readonly string[];
   readonly exportTo?: readonly string[];
   readonly workloadSelector?: unknown;
   readonly parentRefs?: readonly { readonly namespace?: string }[];
@@ -29,19 +27,25 @@ export function outlooksOf(publication: Publication): (host: string) => string {
       return titleOf(workload);
     return special.has(namespace) || special.has(ANY) ? namespace : "";
   };
-  return (host) =>
-    [...new Set(publication.workloadsOn(host).map(roleOf))].filter(Boolean).sort().join();
+  return (host) => {
+    const workloads = publication.workloadsOn(host);
+    // Gateways of one host can contend for a port, and that warning names the host.
+    if (workloads.filter(isGateway).length > 1) return `/${host}`;
+    return [...new Set(workloads.map(roleOf))].filter(Boolean).sort().join();
+  };
 }
 
 /** Stands for all namespaces. */
 const ANY = "/any";
 
 /** The namespaces that may see a service differently from the others because of this rule. */
-function viewersOf({ kind, metadata: { namespace }, spec }: ResourceDocument): readonly string[] {
+function viewersOf(rule: ResourceDocument): readonly string[] {
+  const { kind, spec } = rule;
+  const { namespace } = rule.metadata;
   if (kind === "Sidecar") return [namespace === ROOT_NAMESPACE ? ANY : namespace];
-  const { host, hosts = [], exportTo, parentRefs = [] } = spec as Reach;
+  const { exportTo, parentRefs = [] } = spec as Reach;
   const owners = [
-    ...[...hosts, ...(host === undefined ? [] : [host])].map((name) => name.split(".")[1]),
+    ...hostsIn(rule).map((name) => name.split(".")[1]),
     ...parentRefs.map((parent) => parent.namespace),
   ].filter((owner): owner is string => owner !== undefined && owner !== namespace);
   const isPlain = exportTo === undefined && owners.length === 0;

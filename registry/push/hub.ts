@@ -276,10 +276,10 @@ export class Hub {
     let pauseMs = 0;
     for (const session of [...this.#sessions.values()]) {
       if (session.isFlat !== isFlat) continue;
-      session.offerGossip();
       session.offerCredentials();
       pauseMs += PAUSE_MS.session;
       if (session.offer()) pauseMs += PAUSE_MS.version + hashes * PAUSE_MS.hash;
+      else session.offerGossip();
     }
     return Math.min(Math.max(COALESCE_MS, pauseMs), isFlat ? FLAT_GATHER_MAX_MS : GATHER_MAX_MS);
   }

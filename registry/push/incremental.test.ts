@@ -31,7 +31,64 @@ class Dice {
   some = <T>(all: readonly T[]): T[] => all.filter(() => this.pick(true, false));
 }
 
-function randomDocument({ pick, some }: Dice) {
+const API = "gateway.networking.k8s.io/v1";
+
+/** Gateways of both APIs, their routes, routes for callers in the mesh, and Sidecars. */
+function randomEdge({ pick, some }: Dice) {
+  const [space, app] = [pick(...SPACES), pick(...APPS)];
+  const ref = `${space}/${pick(...APPS, "other")}`;
+  const [hostname, port] = [pick("a.example.org", "b.example.org"), pick(8080, 8081)];
+  const door = { name: "door", namespace: pick(...SPACES) };
+  const parent = pick<object>(door, {
+    group: "",
+    kind: "Service",
+    name: app,
+    ...pick({}, { port: 80 }),
+  });
+  const backend = {
+    name: pick(...APPS),
+    port: pick(80, 80, 81),
+    ...pick({}, { namespace: pick(...SPACES) }),
+  };
+  const hosts = [...new Set([pick(...HOSTS), ...some(HOSTS)])];
+  const listener = { name: "in", port, protocol: pick("HTTP", "TCP") };
+  return pick(
+    documentOf(
+      `${OWN}/Workload`,
+      `${space}/door`,
+      { hosts, serviceAccount: "app", process: { agent: true } },
+      { istio: "door", "gateway.networking.k8s.io/gateway-name": "door" },
+    ),
+    documentOf(`${NET}/Gateway`, `${space}/gate`, {
+      selector: { istio: "door" },
+      servers: [
+        { port: { number: port, name: "in", protocol: listener.protocol }, hosts: [hostname] },
+      ],
+    }),
+    documentOf(`${NET}/VirtualService`, ref, {
+      hosts: [hostname],
+      gateways: [`${pick(...SPACES)}/gate`],
+      http: [{ route: [{ destination: { host: app, ...pick({}, { subset: "v1" }) } }] }],
+    }),
+    documentOf(`${API}/Gateway`, `${space}/door`, {
+      gatewayClassName: "istio",
+      listeners: [{ ...listener, allowedRoutes: { namespaces: { from: pick("All", "Same") } } }],
+    }),
+    ...[0, 1].map(() =>
+      documentOf(`${API}/HTTPRoute`, ref, {
+        parentRefs: [parent],
+        rules: [{ backendRefs: [backend] }],
+      }),
+    ),
+    documentOf(`${NET}/Sidecar`, `${pick(space, space, "istio-system")}/default`, {
+      egress: [{ hosts: [pick("./*", "*/*", `${pick(...SPACES)}/*`)] }],
+    }),
+  );
+}
+
+function randomDocument(dice: Dice) {
+  const { pick, some } = dice;
+  if (pick(true, false, false)) return randomEdge(dice);
   const [space, app, name] = [pick(...SPACES), pick(...APPS), pick(...APPS, "other")];
   const ref = `${space}/${name}`;
   const service = () =>
@@ -200,7 +257,7 @@ for (let seed = 1; seed <= SEEDS; seed++)
     const world = new PushedMesh(new SqliteStore(config));
     await world.mesh.open();
     for (const [i, host] of HOSTS.entries()) await world.join(host, ACCOUNTS, `10.0.0.${i + 1}`);
-    for (let i = 0; i < 20; i++) await world.apply([randomDocument(dice)]);
+    for (let i = 0; i < (seed % 2 === 0 ? 60 : 20); i++) await world.apply([randomDocument(dice)]);
     expect((await world.apply([fillerOf(101)])).ok).toBe(true);
     const agents = HOSTS.map((host, i) => new PushedAgent(host, { isFlat: i === 3 }));
     for (const agent of agents) agent.connect(world.hub);

@@ -48,17 +48,19 @@ function resolved(document: ResourceDocument, added: readonly string[]): Resourc
 export const clashesIn = (state: State): readonly Clash[] => select(state).clashes;
 
 function select({ resources, hosts }: State): Selection {
-  const workloads = resources.flatMap(({ document }) =>
-    document.kind === "Workload" ? document : [],
-  );
+  const workloads = resources
+    .map(({ document }) => document)
+    .filter(({ kind }) => kind === "Workload");
   const selecting = workloads.filter(hasSelector).sort((a, b) => (ageOf(a) < ageOf(b) ? -1 : 1));
   const added = new Map<ResourceDocument, readonly string[]>();
   const clashes: Clash[] = [];
   if (selecting.length === 0) return { added, clashes };
   const candidatesOf = labelIndex(hosts);
   const owners = new Map<string, string>();
+  const contested = new Set(selecting.map(processesOf));
   for (const document of workloads) {
     const processes = processesOf(document);
+    if (!contested.has(processes)) continue;
     for (const host of readWorkload(document).hosts)
       owners.set(`${host} ${processes}`, titleOf(document));
   }
@@ -81,7 +83,7 @@ function select({ resources, hosts }: State): Selection {
 function labelIndex(hosts: State["hosts"]): (document: ResourceDocument) => State["hosts"] {
   const byLabel = new Map<string, HostRecord[]>();
   for (const host of hosts)
-    for (const pair of Object.entries(host.labels ?? {})) addTo(byLabel, pair.join("="), host);
+    for (const name in host.labels) addTo(byLabel, `${name}=${host.labels[name]}`, host);
   return (document) =>
     Object.entries(readWorkload(document).hostSelector?.matchLabels ?? {})
       .map((pair) => byLabel.get(pair.join("=")) ?? [])
@@ -97,10 +99,10 @@ const processKeys = new WeakMap<ResourceDocument, string>();
 
 /** Equal for Workloads that cannot share a host. Gateways have no processes, so they never clash. */
 function processesOf(document: ResourceDocument): string {
+  const known = processKeys.get(document);
+  if (known !== undefined) return known;
   const { process } = readWorkload(document);
-  const key =
-    processKeys.get(document) ??
-    (process.agent === true ? titleOf(document) : canonicalJson(process));
+  const key = process.agent === true ? titleOf(document) : canonicalJson(process);
   processKeys.set(document, key);
   return key;
 }

@@ -71,16 +71,17 @@ export function sliceOf(input: SliceInput): Slice | undefined {
   const seeds = [...documents, ...routing.filter((one) => entered.has(namespaceOf(one)))];
   if (after.resources.some((one) => entered.has(namespaceOf(one)) && affectsAll(one)))
     return undefined;
-  const { labels, rules } = follow(input, seeds, routing);
+  const { labels, hosts, rules } = follow(input, seeds, routing);
+  const mentioned = new Set([...labels, ...[...hosts].map(labelOf)]);
   // Each version has its own objects of the same resources.
   const byName = Map.groupBy([...documents, ...rules], ({ metadata }) => metadata.name);
   const isAmong = (one: ResourceDocument): boolean =>
     byName.get(one.metadata.name)?.some((it) => titleOf(it) === titleOf(one)) === true;
   return {
     hosts: hostsOf(input, documents, rules),
-    hasService: ({ host }) => labels.has(labelOf(host)),
+    hasService: ({ host }) => hosts.has(host) || labels.has(labelOf(host)),
     sharedOf: (all) =>
-      all.filter((one) => !ROUTING.has(one.kind) || mentions(one, labels) || isAmong(one)),
+      all.filter((one) => !ROUTING.has(one.kind) || mentions(one, mentioned) || isAmong(one)),
     documentsOf: (host, all) => {
       // The same policies on both sides of the change, so that an old warning does not look new.
       const local = [...input.before.workloadsOn(host), ...after.workloadsOn(host)];
@@ -97,36 +98,51 @@ function affectsAll(document: ResourceDocument): boolean {
   return ROUTING.has(kind) ? isWide(document) : !GUARDING.has(kind) && !MEMBERS.has(kind);
 }
 
-/** The first labels of the services in the slice, and the rules that the change can affect. */
+interface Followed {
+  /** The slice has all services with these first labels. */
+  readonly labels: ReadonlySet<string>;
+  /** Further services, without their namesakes in other namespaces. */
+  readonly hosts: ReadonlySet<string>;
+  /** The rules that the change can affect. */
+  readonly rules: ReadonlySet<ResourceDocument>;
+}
+
 function follow(
   { changed, after, services }: SliceInput,
   seeds: readonly ResourceDocument[],
   routing: readonly ResourceDocument[],
-): { labels: ReadonlySet<string>; rules: ReadonlySet<ResourceDocument> } {
+): Followed {
   const known = new Set(services.map(({ host }) => labelOf(host)));
   const named = new Set(after.resources.filter(({ kind }) => NAMED.has(kind)).map(nameOf));
   const allWords = (some: readonly ResourceDocument[]) => some.flatMap((one) => [...wordsOf(one)]);
-  const touched = changed.flatMap(({ service }) => (service ? labelOf(service) : []));
+  const hosts = new Set(changed.flatMap(({ service }) => service ?? []));
+  // A service's name and ports can concern its namesakes. Its endpoints cannot.
+  const renamed = changed.flatMap((one) => (one.isEndpoints ? [] : (one.service ?? [])));
   const seedRules = seeds.filter(({ kind }) => ROUTING.has(kind) || GUARDING.has(kind));
-  const names = new Set([
-    ...touched,
+  const sought = [
     ...seedRules.map(nameOf),
+    // Two rules can contend for a host that is no service, such as a gateway's.
+    ...seedRules.flatMap(hostsIn).map(labelOf),
     ...allWords(seedRules).filter((word) => known.has(word) || named.has(word)),
-  ]);
+  ];
+  const names = new Set([...[...hosts].map(labelOf), ...sought]);
   const direct = routing.filter((one) => isWide(one) || mentions(one, names));
   // Delegates have no hosts: only their parents lead to them.
   const delegates = new Set(allWords(direct.filter((one) => wordsOf(one).has(DELEGATE))));
   const rules = [...direct, ...routing.filter((one) => delegates.has(nameOf(one)))];
-  const reached = [...names, ...allWords(rules)].filter((word) => known.has(word));
+  const reached = [...sought, ...allWords(rules)].filter((word) => known.has(word));
   // Some warnings are about a namespace. An unchanged service of it shows that they are not new.
-  const hosts = new Set(changed.map(({ service }) => service));
   const spaces = new Set(
     services.filter(({ host }) => hosts.has(host)).map((one) => one.namespace),
   );
   const witnesses = services
     .filter(({ host, namespace }) => !hosts.has(host) && spaces.delete(namespace))
-    .map(({ host }) => labelOf(host));
-  return { labels: new Set([...touched, ...reached, ...witnesses]), rules: new Set(rules) };
+    .map(({ host }) => host);
+  return {
+    labels: new Set([...renamed.map(labelOf), ...reached]),
+    hosts: new Set([...hosts, ...witnesses]),
+    rules: new Set(rules),
+  };
 }
 
 /** One host for each way in which hosts can differ with respect to the change. */
@@ -191,17 +207,17 @@ const appliesTo = (policy: ResourceDocument, workload: ResourceDocument): boolea
   selects(policy, workload);
 
 /** The rule names services by a wildcard, or picks their endpoints or callers by labels. */
-export function isWide({ spec }: ResourceDocument): boolean {
-  const { host, hosts, workloadSelector } = spec as {
+export const isWide = (rule: ResourceDocument): boolean =>
+  (rule.spec as { readonly workloadSelector?: unknown }).workloadSelector !== undefined ||
+  hostsIn(rule).some((one) => one.includes("*"));
+
+/** The hosts that an Istio rule is for, as it writes them. */
+export function hostsIn({ spec }: ResourceDocument): readonly string[] {
+  const { host, hosts = [] } = spec as {
     readonly host?: string;
     readonly hosts?: readonly string[];
-    readonly workloadSelector?: unknown;
   };
-  return (
-    workloadSelector !== undefined ||
-    host?.includes("*") === true ||
-    hosts?.some((one) => one.includes("*")) === true
-  );
+  return host === undefined ? hosts : [host, ...hosts];
 }
 
 function mentions(document: ResourceDocument, names: ReadonlySet<string>): boolean {
@@ -230,7 +246,8 @@ function wordsOf(document: ResourceDocument): ReadonlySet<string> {
 }
 
 function labelOf(name: string): string {
-  const end = name.search(/[.:]/);
+  const [dot, colon] = [name.indexOf("."), name.indexOf(":")];
+  const end = dot < 0 || (colon >= 0 && colon < dot) ? colon : dot;
   return (end < 0 ? name : name.slice(0, end)).toLowerCase();
 }
 

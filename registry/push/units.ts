@@ -43,6 +43,8 @@ export interface ScopedUnit {
   readonly resource?: ResourceDocument;
   /** The host of the service that the unit describes, or whose endpoints it lists. */
   readonly service?: string;
+  /** It lists endpoints. */
+  readonly isEndpoints?: true;
   /** It holds the mesh's settings. */
   readonly isSettings?: true;
 }
@@ -151,8 +153,10 @@ export class Publication {
 
   /** The units that only one of the two versions has. */
   differenceTo(other: Publication): ScopedUnit[] {
-    const left = new Map(other.#units.map((scoped) => [scoped.unit.hash, scoped]));
-    return [...this.#units.filter(({ unit }) => !left.delete(unit.hash)), ...left.values()];
+    // Most units keep their distance from one end of the list, and need no lookup.
+    const [mine, theirs] = unpaired(...unpaired(this.#units, other.#units));
+    const left = new Map(theirs.map((scoped) => [scoped.unit.hash, scoped]));
+    return [...mine.filter(({ unit }) => !left.delete(unit.hash)), ...left.values()];
   }
 
   viewFor(host: string): HostView {
@@ -233,6 +237,12 @@ export class Publication {
     return forms;
   }
 }
+
+/** Both lists reversed, without the items that they have at the same index. */
+const unpaired = <T>(a: readonly T[], b: readonly T[]): [T[], T[]] => [
+  a.filter((one, i) => one !== b[i]).reverse(),
+  b.filter((one, i) => one !== a[i]).reverse(),
+];
 
 type SentUnit = Pick<ScopedUnit, "unit" | "resource">;
 
@@ -357,7 +367,7 @@ export class UnitBook {
       ofService: isSame ? known.ofService : scoped({ is: "service", service }),
       ofEndpoints: hasSame
         ? known.ofEndpoints
-        : scoped({ is: "endpoints", service: host, endpoints }),
+        : { ...scoped({ is: "endpoints", service: host, endpoints }), isEndpoints: true as const },
     };
     this.#ofServices.set(host, made);
     return made;
