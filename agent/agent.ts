@@ -6,7 +6,7 @@ import type { AgentStatus } from "./api/admin.ts";
 import { type Clock, type Random, SeededRandom, type Timers } from "./base/clock.ts";
 import { LineLog, type Log } from "./base/log.ts";
 import { err } from "./base/result.ts";
-import type { SharedSlots } from "./base/slots.ts";
+import { FIRST_RULES_SLOT, type SharedSlots } from "./base/slots.ts";
 import { AGENT_VERSION, type AgentOptions } from "./control/agent-options.ts";
 import { BuildSwitch, troubleOf } from "./control/build-switch.ts";
 import { ContainerWatch } from "./control/container-watch.ts";
@@ -492,6 +492,8 @@ export class Agent {
     await this.#threadCount.keep(snapshot.dataThreads);
     this.#containers.follow(snapshot);
     this.#taskNetworks.follow(snapshot);
+    if (this.#serving === undefined && this.#redirect.isAbsent)
+      this.#slots.write(FIRST_RULES_SLOT, 1);
     this.#tellThreads(snapshot);
     await this.#waiters.until(
       THREADS_WAIT_MS,
@@ -500,6 +502,7 @@ export class Agent {
     this.#moves.serve();
     this.#hasHeardServer = this.#control !== undefined;
     await this.#taken.follow();
+    this.#slots.write(FIRST_RULES_SLOT, 0);
     // After the rules: a ready app draws calls, and the agent cannot reach the app without them.
     if (!this.#upgrade.isDone) this.#probes.follow(snapshot);
     const { summary } = this.#redirect;

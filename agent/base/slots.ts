@@ -18,6 +18,8 @@ export interface Slots {
 export const HEALTH_TURN_SLOT = 1;
 /** Hosts that are down now. */
 export const HOSTS_DOWN_SLOT = 2;
+/** 1 while the agent installs the host's first rules. It cannot reach an app without them, so it refuses mesh handshakes, and callers try another host. */
+export const FIRST_RULES_SLOT = 3;
 
 /** Marks of ports whose servers speak first (agent/proxy/connection/server-first.ts). */
 export const SERVER_FIRST_SLOT = 32;

@@ -88,6 +88,11 @@ export class HostRedirect {
     if (!this.#isWanted || this.#keeper.isWithheld) return true;
     return this.#keeper.isApplied && this.#keeper.isIntact && this.#isCapturing;
   }
+  /** The kernel has none of our routing rules yet: the host is new, or has just booted. */
+  get isAbsent(): boolean {
+    const [routingRules] = this.#isWanted ? this.#kernel.routes() : [];
+    return routingRules === 0;
+  }
   get settings(): RedirectSettings {
     return this.#keeper.settings;
   }

@@ -4,6 +4,7 @@ import type { Timer, Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import { ok, type Result } from "../base/result.ts";
 import type { ConntrackSocket } from "../os/conntrack-socket.ts";
+import type { Able } from "../os/redirect/abilities.ts";
 import { chooseBackend } from "../os/redirect/apply.ts";
 import { cutBypasses } from "../os/redirect/bypasses.ts";
 import { changeAlone } from "../os/redirect/change-alone.ts";
@@ -12,7 +13,8 @@ import { remindConntrack } from "../os/redirect/forgotten.ts";
 import { withinAbilities } from "../os/redirect/guard.ts";
 import { FIREWALLD } from "../os/redirect/guard-asks.ts";
 import type { HolderPlace } from "../os/redirect/guard-holder.ts";
-import { applyGuarded } from "../os/redirect/guarded.ts";
+import { applyGuarded, type Growth } from "../os/redirect/guarded.ts";
+import type { RedirectInput } from "../os/redirect/input.ts";
 import { OpenPorts } from "../os/redirect/open-ports.ts";
 import type { RedirectPlan } from "../os/redirect/plan.ts";
 import { listRefused } from "../os/redirect/refused.ts";
@@ -85,6 +87,10 @@ export class RedirectKeeper {
   #weakness: string | undefined;
   /** All rules were compared, and some were made or mended. */
   #hasChanged = false;
+  /** The last change concerned only endpoints. */
+  #growth: Growth | undefined;
+  /** The last probes of the kernel, and the input that they hold for. */
+  #probed: { readonly key: string; readonly able: Able } | undefined;
   problem: string | undefined;
   /** The last change failed. Otherwise `problem` names only a limit of this host, such as an old kernel. */
   hasFailed = false;
@@ -200,9 +206,11 @@ export class RedirectKeeper {
   }
 
   #goOn(snapshot: Snapshot, isApplied: boolean): void {
-    if (isApplied && this.#applied !== undefined)
-      this.#watch.begin(this.#applied.rules, this.#open.table, this.#hasChanged);
-    else this.#watch.beginAgain();
+    const rules = isApplied ? this.#applied?.rules : undefined;
+    if (rules === undefined) this.#watch.beginAgain();
+    else if (this.#growth === undefined)
+      this.#watch.begin(rules, this.#open.table, this.#hasChanged);
+    else this.#watch.goOn(rules, this.#open.table, this.#growth);
     this.#lookSoon(snapshot);
   }
 
@@ -322,7 +330,8 @@ export class RedirectKeeper {
     if (resolved.conflicts.join() !== this.conflicts.join() && resolved.conflicts.length > 0)
       this.#deps.log.error("a Workload cannot be as it says", { conflicts: resolved.conflicts });
     this.conflicts = resolved.conflicts;
-    const able = await withinAbilities(resolved.input, this.#runner);
+    if (before === undefined) this.#probed = undefined;
+    const able = await this.#withinAbilities(resolved.input);
     const plan = PlannedRedirect.of(able.input, snapshot, resolved.input.workloads);
     if (!plan.ok) return plan;
     const done = await changeAlone(this.#place, () =>
@@ -335,6 +344,18 @@ export class RedirectKeeper {
     return ok(weaknesses.length === 0 ? undefined : weaknesses.join("; "));
   }
 
+  /** The probes start two programs, so a version that changes only endpoints reuses them. */
+  async #withinAbilities({ endpoints, ...rest }: RedirectInput): Promise<Able> {
+    const key = `${this.#owners} ${JSON.stringify(rest)}`;
+    const known = this.#probed?.key === key ? this.#probed.able : undefined;
+    if (known !== undefined) return { input: { ...known.input, endpoints } };
+    const able = await withinAbilities({ ...rest, endpoints }, this.#runner);
+    // A probe may have failed by chance, so limits are not cached.
+    const isFull = able.weakness === undefined && able.input.guardsByIptables === undefined;
+    this.#probed = isFull ? { key, able } : undefined;
+    return able;
+  }
+
   async #change(
     planned: PlannedRedirect,
     before: PlannedRedirect | undefined,
@@ -342,6 +363,7 @@ export class RedirectKeeper {
   ): Promise<Result<void, string>> {
     const { isRemoved } = this;
     this.#hasChanged = false;
+    this.#growth = undefined;
     if (this.#isResting) return ok(undefined); // a successor changes the rules now
     if (this.isWithheld) return ok(undefined);
     // The operator removed this version's redirect: neither a repair nor a change of the host brings it back.
@@ -362,6 +384,7 @@ export class RedirectKeeper {
     const opened = first.ok ? await this.#open.follow(plan) : first;
     if (!opened.ok) return opened;
     this.#applied = planned;
+    this.#growth = done.value.growth;
     if ("weakness" in done.value) this.#weakness = done.value.weakness;
     this.#hasChanged = "weakness" in done.value && done.value.hasChanged;
     return ok(undefined);

@@ -16,6 +16,7 @@ function world() {
     uses: 3 as number | undefined,
     legacy: undefined as number | undefined,
     routes: 2,
+    elements: 1,
     forgotten: 0,
     /** Undefined: it changes with `uses`. */
     generation: undefined as number | undefined,
@@ -44,7 +45,7 @@ function world() {
           Bun.hash.crc32(`${[kernel.generation ?? kernel.uses, kernel.refused, kernel.forgotten]}`),
         ),
       resetQuota: () => {},
-      elementsOfIpset: () => 1,
+      elementsOfIpset: () => kernel.elements,
       legacyEntries: () => kernel.legacy,
       routes: () => [kernel.routes],
     },
@@ -184,4 +185,19 @@ test("a change between the last comparison and the first look is found", async (
   kernel.refused = undefined; // its holder died before the watch began
   watch.begin(plan, undefined, true);
   expect(await seconds(5)).toEqual(["repaired", "compared"]);
+});
+
+test("the agent's own changes of endpoints cause no comparison, and hide no other program's change", async () => {
+  const { kernel, seconds, watch } = world();
+  const addEndpoint = (): Promise<string[]> => {
+    watch.stop();
+    kernel.elements++;
+    watch.goOn(plan, undefined, { ip: 1, ip6: 0 });
+    return seconds(0.1);
+  };
+  expect([...(await addEndpoint()), ...(await seconds(5))]).toEqual([]);
+  kernel.elements = 0; // `ipset flush`, which the kernel does not report
+  expect(await addEndpoint()).toEqual(["compared"]);
+  watch.begin(plan, undefined, true);
+  expect(await addEndpoint()).toEqual(["compared"]);
 });

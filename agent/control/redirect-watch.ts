@@ -3,6 +3,7 @@
 import { SLACK_MS, type Timer, type Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import { BELL, REFUSED_SECONDS } from "../os/redirect/guard-text.ts";
+import type { Growth } from "../os/redirect/guarded.ts";
 import { chainName, setName } from "../os/redirect/iptables.ts";
 import { NFT_TABLE, nftChains } from "../os/redirect/nft.ts";
 import type { RedirectPlan } from "../os/redirect/plan.ts";
@@ -149,7 +150,24 @@ export class RedirectWatch {
     this.#lookSoon(this.#isUnsure ? LOOK_AGAIN_MS : LOOK_EVERY_MS);
   }
 
-  /** It is not: the last change failed. */
+  /** Instead of begin(), after a change of endpoints alone. That change compared nothing, so a comparison that was due stays due. */
+  goOn(plan: RedirectPlan, openTable: string | undefined, growth: Growth): void {
+    const wasUnsure = this.#isUnsure;
+    const expected = new Map(this.#known);
+    for (const family of plan.families) {
+      const name = setName("endpoints", family);
+      const size = Number(expected.get(name));
+      if (!Number.isNaN(size)) expected.set(name, `${size + growth[family]}`);
+    }
+    const hasLegacyChanged = this.#readLegacy() !== this.#knownLegacy;
+    this.#atStop = expected;
+    this.begin(plan, openTable);
+    this.#isUnsure ||= wasUnsure || hasLegacyChanged;
+    // At once, because the next version would cancel the timer again.
+    if (this.#isUnsure) this.#lookSoon(0);
+  }
+
+  /** The kernel is not as planned: the last change failed. */
   beginAgain(): void {
     this.#timer?.cancel();
     this.#isStopped = false;

@@ -13,7 +13,7 @@ import {
 import { SeededRandom } from "../base/clock.ts";
 import type { Log, LogFields } from "../base/log.ts";
 import type { Stream } from "../base/net.ts";
-import { SharedSlots } from "../base/slots.ts";
+import { FIRST_RULES_SLOT, SharedSlots } from "../base/slots.ts";
 import type {
   FromThread,
   ThreadConfig,
@@ -156,6 +156,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
   const tunnels = new TunnelDials(streams, http2);
   const network = new AppConnections(tunnels, http2);
   const decisions = new DecisionBook(newBook(), { wallMs: () => loop.wallMs(), log });
+  const slots = new SharedSlots(config.slots, config.held);
   const plane = new DataPlane(
     {
       ...DATA_PLANE_DEFAULTS,
@@ -171,7 +172,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
       clock: loop,
       wheel: loop.wheel,
       random: new SeededRandom(config.seed),
-      slots: new SharedSlots(config.slots, config.held),
+      slots,
       buckets: new KeyedBuckets(
         config.buckets.seed,
         config.buckets.memory,
@@ -231,7 +232,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
       if (isResumed) metrics.counter("ironmesh_mesh_resumed_total").add();
     },
     identityFor: (serverName) => {
-      const tables = plane.view?.tables;
+      const tables = slots.read(FIRST_RULES_SLOT) === 0 ? plane.view?.tables : undefined;
       const target =
         tables?.inboundByServerName(serverName) ?? tables?.udpInboundByServerName(serverName);
       return target && plane.view?.snapshot.workloads[target.workload]?.identity;

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
-import { findBypasses } from "./bypasses.ts";
+import { cutBypasses, findBypasses } from "./bypasses.ts";
+import type { Runner } from "./runner.ts";
 
 const AGENT = 54_242;
 const SS = `
@@ -25,4 +26,37 @@ test("callers who were connected before are found, and neither the agent nor wha
     { app: "[::ffff:10.9.0.1]:9080", caller: "[::ffff:10.9.0.2]:58008" },
   ]);
   expect(findBypasses("", { ports: [9080] }, AGENT)).toEqual([]);
+});
+
+const LISTENER = "LISTEN 0 5 *:9080 *:* uid:7 ino:3";
+const appEnd = (port: number, state = "ESTAB"): string =>
+  `${state} 0 0 [::ffff:10.9.0.1]:9080 [::ffff:10.9.0.2]:${port} uid:7 ino:4`;
+const agentEnd = (port: number): string =>
+  `ESTAB 0 0 10.9.0.2:${port} 10.9.0.1:9080 uid:${AGENT} ino:5`;
+
+test("a connection that the agent has closed is no bypass, although its end has no owner", () => {
+  const closed = "FIN-WAIT-1 0 900 10.9.0.2:1001 10.9.0.1:9080 timer:(persist,1sec,0) ino:0 sk:9";
+  const halfClosed = "FIN-WAIT-2 0 0 10.9.0.2:1002 10.9.0.1:9080 uid:8 ino:6 sk:a";
+  const listed = [LISTENER, closed, halfClosed, appEnd(1001), appEnd(1002, "CLOSE-WAIT")];
+  expect(findBypasses(listed.join("\n"), { ports: [9080] }, AGENT)).toEqual([
+    { app: "[::ffff:10.9.0.1]:9080", caller: "[::ffff:10.9.0.2]:1002" },
+  ]);
+});
+
+test("connections that the agent opens while ss reads are neither reset nor reported", async () => {
+  // Each list misses the agent's end of its newest connection. Port 2000 is a real bypass.
+  const lists = [
+    [appEnd(2000), appEnd(1001)],
+    [appEnd(2000), agentEnd(1001), appEnd(1001), appEnd(1002)],
+    [appEnd(1003)],
+  ];
+  const resets: string[] = [];
+  const run: Runner["run"] = async ([, flags, ...filter]) => {
+    if (flags === "-HKtn") resets.push(filter.at(-1) ?? "");
+    const lines = flags === "-HKtn" ? [] : [LISTENER, ...(lists.shift() ?? [])];
+    return { code: 0, stdout: lines.join("\n"), stderr: "" };
+  };
+  const done = await cutBypasses({ ports: [9080] }, AGENT, { run } as Runner);
+  expect(resets).toEqual(["( ( src [::ffff:10.9.0.1]:9080 and dst [::ffff:10.9.0.2]:2000 ) )"]);
+  expect(done).toEqual({ ok: true, value: { cut: 1, left: [] } });
 });

@@ -15,6 +15,8 @@ export interface SocketLine {
   readonly isListening: boolean;
   /** Its program waits in connect(). */
   readonly isConnecting: boolean;
+  /** Its program has closed it. The kernel may show no owner then. */
+  readonly isClosed: boolean;
   readonly local: string;
   readonly peer: string;
   readonly uid: number;
@@ -27,7 +29,7 @@ export interface Guarded {
   readonly taken?: readonly string[] | undefined;
 }
 
-/** Of all sockets that ss lists; `agentUid`: whoever the agent dials is no bypass. */
+/** Of all sockets that ss lists. The agent's own connections are no bypasses. A local caller that has closed its end may be the agent. */
 export function findBypasses(
   listed: string,
   { ports, taken = [] }: Guarded,
@@ -39,7 +41,7 @@ export function findBypasses(
   );
   const ofAgent = new Set(
     sockets
-      .filter(({ uid }) => uid === agentUid)
+      .filter(({ uid, isClosed }) => uid === agentUid || isClosed)
       .map(({ local, peer }) => `${unmapped(local)} ${unmapped(peer)}`),
   );
   return sockets
@@ -62,7 +64,8 @@ function readLine(line: string): SocketLine[] {
   if (peer === "" || state === "TIME-WAIT") return [];
   const uid = Number(/ uid:(\d+)/.exec(line)?.[1] ?? 0); // root's is left out
   const [isListening, isConnecting] = [state === "LISTEN", state === "SYN-SENT"];
-  return [{ isListening, isConnecting, local: bare(local), peer: bare(peer), uid }];
+  const isClosed = /^(FIN-WAIT|CLOSING|LAST-ACK)/.test(state) && / ino:0\b/.test(line);
+  return [{ isListening, isConnecting, isClosed, local: bare(local), peer: bare(peer), uid }];
 }
 
 /** Without the interface that a socket is bound to. */
@@ -72,7 +75,27 @@ export const unmapped = (end: string): string => end.replace(/^\[::ffff:([\d.]+)
 const addressOf = (end: string): string => unmapped(end).replace(/:\d+$/, "").replace(/[[\]]/g, "");
 const portOf = (end: string): number => Number(end.slice(end.lastIndexOf(":") + 1));
 
+/** ss reads the sockets one by one, so a list can show the app's end of a new connection without the agent's end. A second list shows both. */
 export async function listBypasses(
+  guarded: Guarded,
+  agentUid: number,
+  runner: Runner,
+): Promise<Result<readonly Bypass[], string>> {
+  const first = await listOnce(guarded, agentUid, runner);
+  if (!first.ok || first.value.length === 0) return first;
+  return stillAmong(first.value, await listOnce(guarded, agentUid, runner));
+}
+
+function stillAmong(
+  earlier: readonly Bypass[],
+  later: Result<readonly Bypass[], string>,
+): Result<readonly Bypass[], string> {
+  const keyOf = ({ app, caller }: Bypass): string => `${app} ${caller}`;
+  const known = new Set(earlier.map(keyOf));
+  return later.ok ? ok(later.value.filter((one) => known.has(keyOf(one)))) : later;
+}
+
+async function listOnce(
   guarded: Guarded,
   agentUid: number,
   runner: Runner,
@@ -101,7 +124,7 @@ export async function cutBypasses(
     runner,
   );
   if (!cut.ok) return cut;
-  const left = await listBypasses(guarded, agentUid, runner);
+  const left = stillAmong(found.value, await listOnce(guarded, agentUid, runner));
   return left.ok ? ok({ cut: found.value.length - left.value.length, left: left.value }) : left;
 }
 

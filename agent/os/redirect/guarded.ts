@@ -1,6 +1,7 @@
 // The redirect and its guard, changed together. A port is guarded after it is redirected and until it no longer is: in no order would
 // plaintext pass, and in this one nobody is refused on the way. Between the two, conntrack forgets who called such a port before and had no answer yet:
 // his next packet would go where the first one went, and the guard would refuse it.
+import { isIpv6Text } from "../../base/ip-text.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { ConntrackSocket, End } from "../conntrack-socket.ts";
 import { applyRedirect, redirectStatus, removeRedirect, updateEndpoints } from "./apply.ts";
@@ -16,6 +17,7 @@ import type { HolderPlace } from "./guard-holder.ts";
 import type { AddressPort } from "./input.ts";
 import type { RedirectPlan } from "./plan.ts";
 import { forgetRemoval, noteRemoval } from "./removal.ts";
+import type { Family } from "./rules.ts";
 import type { Runner } from "./runner.ts";
 
 export interface HowGuarded {
@@ -24,14 +26,17 @@ export interface HowGuarded {
   readonly conntrack?: Pick<ConntrackSocket, "forgetUnanswered">;
 }
 
-/** `before`: what this process applied last, if anything. */
+/** By family: added endpoints minus removed ones. */
+export type Growth = Readonly<Record<Family, number>>;
+
+/** `before`: what this process applied last, if anything. `growth`: only endpoints differed, so the kernel's rules were not read. */
 export async function applyGuarded(
   plan: RedirectPlan,
   before: RedirectPlan | undefined,
   place: HolderPlace,
   runner: Runner,
   { isRepair = false, conntrack }: HowGuarded = {},
-): Promise<Result<Guarded, string>> {
+): Promise<Result<Guarded & { readonly growth?: Growth }, string>> {
   forgetRemoval(place);
   const forget = (): unknown => conntrack?.forgetUnanswered(isGuarded(plan));
   if (before !== undefined && isSameButEndpoints(before, plan))
@@ -62,14 +67,19 @@ async function updateGuarded(
   place: HolderPlace,
   runner: Runner,
   forget: () => unknown,
-): Promise<Result<Guarded, string>> {
+): Promise<Result<Guarded & { readonly growth: Growth }, string>> {
   const narrowed = await updateGuard("delete", remove, place, runner);
   if (!narrowed.ok) return narrowed;
   const redirected = await updateEndpoints(backend, { add, remove }, runner);
   if (!redirected.ok) return redirected;
   if (add.length > 0) forget();
   const guarded = await updateGuard("add", add, place, runner);
-  return guarded.ok ? ok({ hasChanged: add.length + remove.length > 0 }) : guarded;
+  if (!guarded.ok) return guarded;
+  const countIp6 = (some: readonly AddressPort[]): number =>
+    some.filter(([address]) => isIpv6Text(address)).length;
+  const ip6 = countIp6(add) - countIp6(remove);
+  const growth = { ip: add.length - remove.length - ip6, ip6 };
+  return ok({ hasChanged: add.length + remove.length > 0, growth });
 }
 
 /** By the address and port dialled. Ports of this host count at any address: who is not meant loses nothing. */
