@@ -27,6 +27,7 @@ import { err, type Result } from "../../agent/base/result.ts";
 import type { HostRecord, Position, SealedSecret } from "../store/store.ts";
 import { parseAgentMessage } from "./agent-messages.ts";
 import { AgentQuestions, type DecisionFound } from "./agent-questions.ts";
+import { AgentRest } from "./agent-rest.ts";
 import { CredentialOffer } from "./credential-offer.ts";
 import type { GossipPool, MemberFeed } from "./gossip-pool.ts";
 import type { Edit, HostView } from "./host-view.ts";
@@ -134,6 +135,8 @@ export class AgentSession {
   #speaksUpgrades = false;
   #speaksServers = false;
   #isCatchingUp = false;
+  readonly #rest = new AgentRest();
+  #isResting = false;
   readonly #upgrades: AgentQuestions<UpgradeReport>;
 
   constructor(who: AgentPeer, deps: SessionDeps) {
@@ -194,6 +197,7 @@ export class AgentSession {
   offer(): boolean {
     const [publication, feed] = [this.#deps.latest(), this.#feed];
     if (this.#state !== "current" || publication === undefined || feed === undefined) return false;
+    if (this.#isResting) return false;
     const { position } = publication;
     if (position === this.#offered?.position || (this.#isCatchingUp && this.#isAhead)) return false;
     const view = publication.viewFor(this.host);
@@ -207,6 +211,7 @@ export class AgentSession {
       return false;
     }
     this.#state = "sending";
+    this.#rest.sent(this.#deps.clock.nowMs());
     this.#deadline = this.#deps.timers.after(ANSWER_TIMEOUT_MS, () =>
       this.close(CLOSE.tooSlow, "no answer to a version in time"),
     );
@@ -412,6 +417,15 @@ export class AgentSession {
     }
     this.#state = "current";
     this.#deps.changed(this);
+    const isBehind = this.#deps.latest()?.position !== offered.position;
+    const restMs = this.#rest.answered(this.#deps.clock.nowMs(), isBehind);
+    this.#isResting = restMs > 0;
+    if (this.#isResting) this.#deadline = this.#deps.timers.after(restMs, () => this.#endRest());
+    else this.#endRest();
+  }
+
+  #endRest(): void {
+    this.#isResting = false;
     if (!this.#deps.isOfferDue(this.isFlat)) this.offer();
   }
 }

@@ -5,6 +5,7 @@ import { SILENT_LOG } from "../../agent/base/log.ts";
 import { sample } from "../../test/support/reporting-mesh.ts";
 import { VirtualClock } from "../../test/support/virtual-clock.ts";
 import { NACK_REASONS_MAX } from "./agent-messages.ts";
+import { REST_MAX_MS } from "./agent-rest.ts";
 import {
   type AgentSession,
   ANSWER_TIMEOUT_MS,
@@ -365,4 +366,33 @@ test("only agents that speak of servers get the list, and are handed over", () =
   expect([old.sent, socket.sent]).toEqual([[], [TWO_SERVERS]]);
   expect(hub.handOver()).toBe(1);
   expect([old.closed, socket.closed?.code]).toEqual([undefined, 1013]);
+});
+
+test("an agent that keeps falling behind rests between versions, and then gets the newest", async () => {
+  hub.publish(publication(1));
+  hello();
+  for (const version of [1, 2, 3]) {
+    await settle();
+    hub.publish(publication(version + 1));
+    clock.pass(2_000);
+    answer("ack", version);
+  }
+  hub.publish(publication(5));
+  clock.pass(REST_MAX_MS - 1);
+  await settle();
+  expect(socket.versions).toEqual([1, 2, 3]);
+  clock.pass(1);
+  await settle();
+  expect(socket.versions).toEqual([1, 2, 3, 5]);
+});
+
+test("a slow agent gets each change at once while it keeps up", async () => {
+  hello();
+  for (let version = 1; version < 10; version++) {
+    hub.publish(publication(version));
+    await settle();
+    expect(socket.versions.at(-1)).toBe(version);
+    clock.pass(2_000);
+    answer("ack", version);
+  }
 });
