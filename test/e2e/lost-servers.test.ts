@@ -37,10 +37,20 @@ test(
     const { of, log } = await bench("--only traffic --real-agents 60");
     expect(of("failed requests"), log).toEqual([0]);
     expect(of("failed operator requests"), log).toEqual([0]);
+    expect(of("hosts that took a connection for plaintext"), log).toEqual([0]);
     expect(of("hosts that served no request"), log).toEqual([0]);
     expect(of("hosts that called a removed endpoint at the end"), log).toEqual([0]);
     // The pool begins with 100, so more show that the changes reached the traffic.
     expect(of("changed endpoints that served requests")[0]).toBeGreaterThan(200);
+  },
+  TIMEOUT_MS,
+);
+
+test(
+  "hosts whose app has no probe fail no request while they install their first rules",
+  async () => {
+    const { of, log } = await bench("--only traffic --real-agents 6 --no-probe");
+    expect(of("failed requests"), log).toEqual([0]);
   },
   TIMEOUT_MS,
 );

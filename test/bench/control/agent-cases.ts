@@ -8,7 +8,7 @@ import { cpuMicros } from "../cpu.ts";
 import { memoryOf } from "../measure.ts";
 import type { Figure } from "./figures.ts";
 import type { Contender } from "./fleet.ts";
-import { addMachine, CONSUL_ADDRESS } from "./network.ts";
+import { addMachine, CONSUL_ADDRESS, countersOfCable } from "./network.ts";
 import { Server } from "./server.ts";
 
 const LARGE = 5_000;
@@ -23,6 +23,7 @@ const MEASURES = {
   rss: ["an agent at rest", "RSS MB"],
   anonymous: ["an agent at rest", "RssAnon MB"],
   restMs: ["an agent at rest", "CPU ms a second"],
+  packets: ["an agent at rest", "packets a second"],
   routeMs: ["an agent, a change of one route", "CPU ms"],
   endpointMs: ["an agent, a change of one endpoint", "CPU ms"],
 } as const;
@@ -71,7 +72,9 @@ async function measure(contender: Contender, services: number, port: number): Pr
     await agent.serves(1);
     await agent.call(Array.from({ length: CALLED }, (_, i) => `http://service-${i}.example/`));
     await Bun.sleep(SETTLE_MS);
+    const packetsBefore = packetsOf(agent.pid);
     const restMs = (await agent.cpuMsOf(() => Bun.sleep(REST_MS))) / (REST_MS / 1_000);
+    const packets = (packetsOf(agent.pid) - packetsBefore) / (REST_MS / 1_000);
     const memory = memoryOf(agent.pid);
     const perChange = async (change: (turn: number) => Promise<unknown>): Promise<number> => {
       const changes = async (): Promise<void> => {
@@ -86,10 +89,16 @@ async function measure(contender: Contender, services: number, port: number): Pr
     };
     const routeMs = await perChange((turn) => apply(route(turn)));
     const endpointMs = await perChange((turn) => apply(entry(1, port, `10.84.0.${turn}`)));
-    return { ...memory, restMs, routeMs, endpointMs };
+    return { ...memory, restMs, packets, routeMs, endpointMs };
   } finally {
     await Promise.all([agent.stop(), server.stop()]);
   }
+}
+
+/** Both directions of its machine's cable. */
+function packetsOf(pid: number): number {
+  const counters = countersOfCable(pid);
+  return (counters[1] ?? 0) + (counters[9] ?? 0);
 }
 
 const CALLER = {

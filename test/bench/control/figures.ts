@@ -55,6 +55,18 @@ export function controlSectionOf(page: string): string {
   return at < 0 ? "" : page.slice(at);
 }
 
-/** Replaces the section, and leaves the rest of the page as it is. */
-export const withControlSection = (page: string, text: string): string =>
-  `${page.slice(0, page.length - controlSectionOf(page).length)}\n${SECTION_TITLE}\n\n${text}\n`;
+/** Replaces the part of one case, so that separate runs add up. `titles`: those of all cases, in the page's order. */
+export function withCase(
+  page: string,
+  { intro, titles }: { readonly intro: string; readonly titles: readonly string[] },
+  title: string,
+  text: string,
+): string {
+  const section = controlSectionOf(page);
+  const before = section.split("\n### ").slice(1);
+  const parts = titles.flatMap((one) =>
+    one === title ? `${title}\n\n${text}\n` : (before.find((t) => t.startsWith(`${one}\n`)) ?? []),
+  );
+  const head = `${page.slice(0, page.length - section.length)}\n${SECTION_TITLE}\n\n${intro}\n`;
+  return [head, ...parts].join("\n### ");
+}

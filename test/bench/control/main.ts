@@ -1,29 +1,34 @@
 // `npm run bench:control`: what the control plane costs with many hosts, beside an older executable. USAGE lists the options.
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { cpus, loadavg, tmpdir } from "node:os";
-import { resolve } from "node:path";
+import { basename, resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { agentBySize } from "./agent-cases.ts";
 import { oneHost, type Results, rollout, smallChanges, titleOf } from "./change-cases.ts";
 import { TEAMS } from "./documents.ts";
 import { BEFORE, buildNow, commandOf } from "./executables.ts";
-import { type Figure, figureTable, withControlSection } from "./figures.ts";
+import { type Figure, figureTable, withCase } from "./figures.ts";
 import { type Contender, Fleet } from "./fleet.ts";
+import { bulkJoins } from "./join-case.ts";
 import { enterNamespaces } from "./network.ts";
 import { atRest, failover, restart, restartFigures } from "./outage-cases.ts";
 import { prepareMesh } from "./prepared-mesh.ts";
 import { traffic } from "./traffic-case.ts";
 
-const CASES = [
-  "change",
-  "host",
-  "memory",
-  "restart",
-  "failover",
-  "rollout",
-  "agent",
-  "traffic",
-] as const;
+/** With their headings in the page. */
+const TITLES = {
+  change: "A small change",
+  host: "One host joins or leaves",
+  memory: "The server's memory",
+  restart: "A restart",
+  failover: "Three servers",
+  joins: "Joins in bulk",
+  rollout: "A roll-out",
+  agent: "An agent, by the number of services",
+  traffic: "Real agents under traffic",
+} as const;
+type Case = keyof typeof TITLES;
+const CASES = Object.keys(TITLES) as Case[];
 const PAGE = "docs/benchmarks.md";
 const USAGE = `npm run bench:control -- [OPTION]...
   --only CASE,...         of ${CASES.join(", ")}; default: all but traffic
@@ -32,19 +37,21 @@ const USAGE = `npm run bench:control -- [OPTION]...
   --rollout N             hosts of the roll-out; default 600
   --rollout-services N    default: as --services
   --real-agents N         of the case traffic; default 60
+  --no-probe              in the case traffic the app has no probe, and hosts start one by one
   --rounds N              default 3
   --meshctl FILE          the executable, or cli/main.ts; default: build dist/meshctl
   --old FILE|REVISION     the executable of before; default ${BEFORE}; "none" measures one executable alone
   --keep DIRECTORY        keeps prepared meshes there, and reuses them
+  --prepare               only prepares the meshes of the chosen cases; needs --keep
   --json                  prints the figures as JSON
-  --write                 writes them to ${PAGE}; default: only without --only and without other sizes`;
+  --write                 replaces these cases in ${PAGE}; default: only without --only and without other sizes`;
 
 const text = { type: "string" } as const;
 const flag = { type: "boolean", default: false } as const;
 const { values } = parseArgs({
   options: {
     ...{ only: text, agents: text, services: text, rollout: text, "rollout-services": text },
-    "real-agents": text,
+    ...{ "real-agents": text, "no-probe": flag, prepare: flag },
     ...{ rounds: text, meshctl: text, old: text, keep: text, json: flag, write: flag, help: flag },
   },
 });
@@ -76,6 +83,7 @@ const realAgents = count("real-agents", 60, 4);
 const rounds = count("rounds", 3, 1);
 const wanted = new Set(values.only?.split(",") ?? CASES.filter((name) => name !== "traffic"));
 for (const name of wanted) if (!CASES.some((one) => one === name)) fail(`there is no case ${name}`);
+if (values.prepare && values.keep === undefined) fail("--prepare needs --keep DIRECTORY");
 if (process.getuid?.() !== 0) fail("it makes network namespaces: run it as root");
 enterNamespaces();
 
@@ -100,17 +108,48 @@ async function timed<T>(name: string, task: () => Promise<T>): Promise<T> {
   return result;
 }
 
-/** Prints each case's figures at once, so that a later failure does not lose them. */
-async function run(name: (typeof CASES)[number], task: () => Promise<Figure[]>): Promise<void> {
+const INTRO = `Written by \`npm run bench:control\`; do not edit. The mesh is in \`test/bench/control/documents.ts\`.
+
+- Agents are light stand-ins with real mTLS sessions, except in the last two cases. They acknowledge at once, do not gossip, and share the machine with the servers.
+- The executables take turns. Figures of changes are medians. An executable skips its remaining rounds after 15 s of one kind of change.
+- Three servers, joins in bulk and real traffic are measured for the new executable only. Record 86 defines the cases of outages.
+- Bytes are counted on the server's network interface, with all headers. CPU is the scheduler's count for the server's process.
+- Record 85 has the figures of gossip by the number of hosts, from \`test/simulation/large-pool.test.ts\`.`;
+
+const isWhole = [values.only, values.agents, values.services, values.rollout].every((one) => !one);
+const writes = values.write || (isWhole && contenders.length > 1);
+
+/** Prints and writes each case's figures at once, so that a later failure does not lose them. */
+async function run(name: Case, task: () => Promise<Figure[]>): Promise<void> {
   if (!wanted.has(name)) return;
   const found = await timed(name, task);
   if (wanted.size > 1) console.error(figureTable(found));
   figures.push(...found);
+  if (!writes) return;
+  const hasOwnSizes = ["rollout", "agent", "traffic"].includes(name);
+  const facts = [
+    ...(hasOwnSizes ? [] : [`agents x services: ${titleOf(sizes)}`]),
+    ...(["change", "host"].includes(name) ? [`rounds: ${rounds}`] : []),
+    ...(found.some(({ before }) => before !== undefined) ? [`before: ${basename(old)}`] : []),
+    `${cpus().length} cores (${cpus()[0]?.model.trim()})`,
+    `load average at the start: ${loadBefore.toFixed(1)}`,
+  ];
+  const part = `${new Date().toISOString().slice(0, 10)}; ${facts.join("; ")}\n\n${figureTable(found)}`;
+  const layout = { intro: INTRO, titles: Object.values(TITLES) };
+  writeFileSync(PAGE, withCase(readFileSync(PAGE, "utf8"), layout, TITLES[name], part));
 }
 
 const joinedMesh = () => timed("preparing", () => prepareMesh(maker, kept, sizes, sizes.agents));
 
-if (["change", "host", "memory", "restart"].some((name) => wanted.has(name))) {
+const emptyMesh = () => timed("preparing", () => prepareMesh(maker, kept, rolloutSizes, 0));
+const usesFleets = ["change", "host", "memory", "restart"].some((name) => wanted.has(name));
+
+if (values.prepare) {
+  if (usesFleets || wanted.has("failover") || wanted.has("joins")) await joinedMesh();
+  if (wanted.has("rollout")) await emptyMesh();
+  process.exit(0);
+}
+if (usesFleets) {
   const mesh = await joinedMesh();
   const fleets = new Map<Contender["name"], Fleet>();
   for (const one of contenders)
@@ -129,30 +168,10 @@ if (["change", "host", "memory", "restart"].some((name) => wanted.has(name))) {
   for (const fleet of fleets.values()) await fleet.stop();
 }
 await run("failover", async () => failover(now, await joinedMesh()));
-await run("rollout", async () =>
-  rollout(contenders, await prepareMesh(maker, kept, rolloutSizes, 0)),
-);
+await run("joins", async () => bulkJoins(now, await joinedMesh()));
+await run("rollout", async () => rollout(contenders, await emptyMesh()));
 await run("agent", () => agentBySize(contenders));
-await run("traffic", () => traffic(now, realAgents));
-
-const versionOf = ({ meshctl }: Contender): string =>
-  Bun.spawnSync([...meshctl, "--version"])
-    .stdout.toString()
-    .trim();
-const section =
-  (): string => `Written by \`npm run bench:control\`; do not edit. Date: ${new Date().toISOString().slice(0, 10)}.
-
-- machine: ${cpus().length} cores (${cpus()[0]?.model.trim()}); load average at the start: ${loadBefore.toFixed(1)}
-- ${contenders.map((one) => `${one.name}: ${versionOf(one)}`).join("; ")}
-- agents x services: ${titleOf(sizes)}; medians of ${rounds} rounds in turns, fewer after 15 s of one kind; the mesh is in \`test/bench/control/documents.ts\`
-- Agents are light stand-ins with real mTLS sessions. They acknowledge at once, and do not gossip. They share the machine with the servers.
-- The three servers are measured for this executable only: agents of before know no other server. Record 86 defines the cases of outages.
-- Bytes are counted on the server's network interface, with all headers. CPU is the scheduler's count for the server's process.
-
-${figureTable(figures)}`;
+await run("traffic", () => traffic(now, realAgents, !values["no-probe"]));
 
 console.log(values.json ? JSON.stringify(figures) : figureTable(figures));
-const isWhole = [values.only, values.agents, values.services, values.rollout].every((one) => !one);
-if (values.write || (isWhole && contenders.length > 1))
-  writeFileSync(PAGE, withControlSection(readFileSync(PAGE, "utf8"), section()));
 process.exit(0);

@@ -1,6 +1,7 @@
 // The benchmark's network. The benchmark runs in namespaces of its own (network, mounts, pids), so nothing outlives it and runs never meet.
 // Stand-ins have addresses in the benchmark's namespace. Each server has its own namespace, with one cable to them and one to Consul.
 import { execFileSync, spawnSync } from "node:child_process";
+import { readFileSync } from "node:fs";
 
 const INSIDE = "IRONMESH_BENCH_CONTROL_INSIDE";
 
@@ -45,6 +46,12 @@ export function addMachine(isServer = false): Machine {
     ${cable("eth0", `10.81.${n}`, "default")}
     ${isServer ? cable("eth1", `10.82.${n}`, CONSUL_ADDRESS) : ""}`);
   return { namespace, address: `10.81.${n}.2` };
+}
+
+/** The numbers of `eth0` in the namespace of that process, as in proc_pid_net(5): eight for receiving, then eight for sending. */
+export function countersOfCable(pid: number): readonly number[] {
+  const line = /eth0:(.*)/.exec(readFileSync(`/proc/${pid}/net/dev`, "latin1"))?.[1] ?? "";
+  return line.trim().split(/\s+/).map(Number);
 }
 
 /** Drops all packets between a server and Consul. */

@@ -101,6 +101,11 @@ export class RealHost {
     return lines.filter((line) => line !== "" && !/\binfo\b/i.test(line.slice(0, 80)));
   }
 
+  /** All callers have agents, so such a line is wrong. */
+  get sawPlaintext(): boolean {
+    return readFileSync(`${this.#stateDir}.log`, "utf8").includes("reset plaintext connections");
+  }
+
   /** Undefined: the agent does not listen yet. */
   #ask(path: string): Promise<Response | undefined> {
     return fetch(`http://agent${path}`, { unix: `${this.#stateDir}/admin.sock` }).catch(

@@ -9,7 +9,7 @@ import { LOCAL_ACCESS_FILE } from "../../../agent/api/operator-api.ts";
 import { SERVER_PORT } from "../../../agent/api/session.ts";
 import { ask } from "../../support/config-server-client.ts";
 import { cpuMicros } from "../cpu.ts";
-import { addMachine, type Machine } from "./network.ts";
+import { addMachine, countersOfCable, type Machine } from "./network.ts";
 
 /** Totals since the start. `bytes`: both directions of the cable to the agents, with the headers of TLS, TCP and IP. */
 export interface Usage {
@@ -72,8 +72,7 @@ export class Server {
   }
 
   get usage(): Usage {
-    const line = /eth0:(.*)/.exec(this.#proc("net/dev"))?.[1] ?? "";
-    const counters = line.trim().split(/\s+/).map(Number);
+    const counters = countersOfCable(this.#child?.pid ?? 0);
     const [received = 0, sentBytes = 0] = [counters[0], counters[8]];
     const cpuMs = cpuMicros([this.#child?.pid ?? 0]) / 1_000;
     return { cpuMs, sentBytes, bytes: received + sentBytes };

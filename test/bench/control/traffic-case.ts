@@ -2,6 +2,7 @@
 // Every host serves `web`, and calls `web` and `pool` four times a second. The endpoints of `pool` have no agents, and keep changing.
 import { mkdtempSync } from "node:fs";
 import { createServer } from "node:http";
+import { getPriority, setPriority } from "node:os";
 import { setTimeout } from "node:timers/promises";
 import { parseJoinToken } from "../../../agent/api/join-token.ts";
 import type { ApplyResponse } from "../../../agent/api/operator-api.ts";
@@ -25,7 +26,12 @@ const STARTS_AT_ONCE = 4;
 const CHURN_AFTER_MS = 10_000;
 const CURRENT_MAX_MS = 30_000;
 
-export async function traffic(contender: Contender, count: number): Promise<Figure[]> {
+/** Without a probe a host is an endpoint from its join on, and callers retry past it. Their retries are few, so hosts then start one by one. */
+export async function traffic(
+  contender: Contender,
+  count: number,
+  hasProbe: boolean,
+): Promise<Figure[]> {
   const [executable = "", script] = contender.meshctl;
   if (script !== undefined) throw new Error("real agents need an executable: run `npm run build`");
   const place = new PublicPlace("ironmesh-bench-hosts");
@@ -40,12 +46,13 @@ export async function traffic(contender: Contender, count: number): Promise<Figu
     BACKEND.http,
     "0.0.0.0",
   );
-  const { servers, stop } = await startConsulServers(contender, await declare(contender));
+  const declared = await declare(contender, hasProbe);
+  const { servers, stop } = await withPriority(() => startConsulServers(contender, declared));
   const [first, ...survivors] = servers;
   const token = await tokenForAll(first, servers.length);
   const hosts: RealHost[] = [];
   const arrive = (total: number) =>
-    inLanes(total - hosts.length, STARTS_AT_ONCE, async () => {
+    inLanes(total - hosts.length, hasProbe ? STARTS_AT_ONCE : 1, async () => {
       const host = new RealHost(`web-${hosts.length}`, programs);
       hosts.push(host);
       await host.start(token);
@@ -70,6 +77,17 @@ export async function traffic(contender: Contender, count: number): Promise<Figu
   return figures;
 }
 
+/** Real servers have machines of their own. Here each would otherwise get the CPU share of one agent. Children inherit the priority. */
+async function withPriority<T>(start: () => Promise<T>): Promise<T> {
+  const before = getPriority();
+  try {
+    setPriority(Math.max(-20, before - 10));
+  } catch (cause) {
+    console.error(`bench:control: the servers get no priority over the agents: ${cause}`);
+  }
+  return await start().finally(() => setPriority(before));
+}
+
 async function isCurrent(host: RealHost, version: number): Promise<boolean> {
   const status = await host.status();
   return (status?.server.isConnected && (status.version ?? 0) >= version) || setTimeout(200, false);
@@ -90,6 +108,7 @@ async function figuresOf(
     ["requests", calls.reduce((sum, one) => sum + one.count, 0)],
     ["failed requests", failures.length, 0],
     ["hosts that served no request", hosts.length - called("web").size, 0],
+    ["hosts that took a connection for plaintext", hosts.filter((h) => h.sawPlaintext).length, 0],
     ["repeated joins", hosts.reduce((sum, one) => sum + one.failedJoins, 0)],
     ["endpoint changes per second", changes.perSecond],
     ["changed endpoints that served requests", called("pool").size],
@@ -154,13 +173,15 @@ const poolEntry = (n: number) => ({
   spec: { address: addressOfHost(n % POOL_ADDRESSES), labels: { app: "pool" } },
 });
 
-const DOCUMENTS = [
+const PROBE = { tcpSocket: { port: BACKEND.http }, periodSeconds: 2, timeoutSeconds: 10 };
+
+const documentsOf = (hasProbe: boolean) => [
   {
     ...{ apiVersion: "ironmesh.dev/v1", kind: "Workload", metadata: { name: "web" } },
     spec: {
       ...{ hostSelector: { matchLabels: { role: "web" } }, serviceAccount: "web" },
       process: { uid: UID.backend },
-      probe: { tcpSocket: { port: BACKEND.http }, periodSeconds: 2, timeoutSeconds: 10 },
+      ...(hasProbe && { probe: PROBE }),
       services: [
         { name: "web", ports: [{ port: 80, targetPort: BACKEND.http, protocol: "HTTP" }] },
       ],
@@ -181,10 +202,10 @@ const DOCUMENTS = [
   ...Array.from({ length: POOL_SIZE }, (_, n) => poolEntry(n)),
 ];
 
-async function declare({ meshctl, directory }: Contender): Promise<{ stateDir: string }> {
+async function declare({ meshctl, directory }: Contender, hasProbe: boolean) {
   const stateDir = mkdtempSync(`${directory}/declared-`);
   const server = await new Server(meshctl, stateDir).start();
-  await server.operate("POST", "/v1/apply", { documents: DOCUMENTS });
+  await server.operate("POST", "/v1/apply", { documents: documentsOf(hasProbe) });
   await server.stop("SIGTERM");
   return { stateDir };
 }
