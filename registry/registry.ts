@@ -221,7 +221,11 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       ...{ store, mesh, hub, edges, issuer, clock, log, limits },
       ...adoption,
       ...{ secrets, orders, people, logins },
-      joins: new JoinBatches({ ...deps, commit: (uses) => mesh.join(...uses) }),
+      joins: new JoinBatches({
+        ...deps,
+        commit: (uses) => mesh.join(...uses),
+        sessionCount: () => hub.sessionCount,
+      }),
       version: process.env["IRONMESH_VERSION"] ?? "0.0.0-dev",
       servers: () => presence.urls,
       isReady: () => presence.isReady,

@@ -71,6 +71,10 @@ export class Sessions {
       return;
     }
     const { name } = host.value;
+    if (this.#deps.hub.isHandedOver(name)) {
+      refuse(socket, 503, "store_unavailable", "this server cannot reach Consul: use another one");
+      return;
+    }
     const waitMs = this.#deps.limits.session(name, remoteAddress);
     if (waitMs > 0) {
       const seconds = Math.ceil(waitMs / 1_000);

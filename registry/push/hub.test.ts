@@ -12,7 +12,7 @@ import {
   CATCH_UP_MS,
   HELLO_TIMEOUT_MS,
 } from "./agent-session.ts";
-import { COALESCE_MS, Hub } from "./hub.ts";
+import { COALESCE_MS, HANDED_OVER_MS, Hub } from "./hub.ts";
 import { Publication, sha256Hex } from "./units.ts";
 
 /** A socket that takes everything, or nothing until told. */
@@ -366,6 +366,9 @@ test("only agents that speak of servers get the list, and are handed over", () =
   expect([old.sent, socket.sent]).toEqual([[], [TWO_SERVERS]]);
   expect(hub.handOver()).toBe(1);
   expect([old.closed, socket.closed?.code]).toEqual([undefined, 1013]);
+  expect([hub.isHandedOver("a"), hub.isHandedOver("b")]).toEqual([false, true]);
+  clock.pass(HANDED_OVER_MS);
+  expect(hub.isHandedOver("b")).toBe(false);
 });
 
 test("an agent that keeps falling behind rests between versions, and then gets the newest", async () => {

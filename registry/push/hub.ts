@@ -29,6 +29,8 @@ export const FLAT_GATHER_MAX_MS = 2_000;
 const PAUSE_MS = { session: 0.05, version: 0.2, hash: 0.001 };
 /** How often a host may say that it can enforce what no other host has said: then all policies are looked at. An upgrade does so once. */
 const NEW_FORMS: Budget = { burst: 8, regainMs: 60_000 };
+/** A server refuses an agent for this long after it has handed it over. A busy other server must not send it back here. */
+export const HANDED_OVER_MS = 10_000;
 /** Connected agents; one more is refused. */
 export const SESSIONS_MAX = 10_000;
 
@@ -74,6 +76,7 @@ export class Hub {
   readonly #certificateExpiries = new Map<string, number>();
   #latest: Publication | undefined;
   #servers: ServerList | undefined;
+  readonly #handedOver = new Set<string>();
   readonly #batchSigner: BatchSigner;
   readonly #pushes: Pacer;
   readonly #flatPushes: Pacer;
@@ -160,7 +163,15 @@ export class Hub {
   handOver(): number {
     const moving = [...this.#sessions.values()].filter(({ canMove }) => canMove);
     for (const session of moving) session.close(1013, "this server cannot reach Consul");
+    for (const { host } of moving) this.#handedOver.add(host);
+    this.#deps.timers.after(HANDED_OVER_MS, () => {
+      for (const { host } of moving) this.#handedOver.delete(host);
+    });
     return moving.length;
+  }
+
+  isHandedOver(host: string): boolean {
+    return this.#handedOver.has(host);
   }
 
   /** Other servers write to the same store. */
@@ -242,6 +253,10 @@ export class Hub {
   /** Relays an order. The error says why the agent did not answer, or why it refused. */
   async upgrade(host: string, order: UpgradeOrder): Promise<Result<UpgradeReport, string>> {
     return this.#sessions.get(host)?.upgrade(order) ?? err(NOT_CONNECTED);
+  }
+
+  get sessionCount(): number {
+    return this.#sessions.size;
   }
 
   get connectedHosts(): string[] {

@@ -46,3 +46,22 @@ test("joins that arrive one by one, 100 a second, share commits although a commi
   expect(sizes.length).toBeLessThan(25);
   expect(sizes.reduce((sum, size) => sum + size)).toBeGreaterThan(85);
 });
+
+test("with 1,000 agents a burst of joins makes about one version a second", async () => {
+  const clock = new VirtualClock();
+  let commits = 0;
+  const batches = new JoinBatches({
+    ...{ clock, timers: clock, sessionCount: () => 1_000 },
+    commit: async (uses) => {
+      commits++;
+      return uses.map(() => err("name_taken"));
+    },
+  });
+  for (let i = 0; i < 500; i++) {
+    void batches.add(useOf("a"), "ann");
+    await new Promise((resolve) => setImmediate(resolve));
+    clock.pass(10);
+  }
+  // The first eight are lone joins.
+  expect(commits).toBeWithin(12, 18);
+});

@@ -8,6 +8,9 @@ import type { JoinVerdict, TokenUse } from "../store/store.ts";
 const PAUSE_PER_WORK = 3;
 const PAUSE_MIN_MS = 100;
 const PAUSE_MAX_MS = 500;
+/** Each version is pushed to all agents after the commit. Without this pause the pushes would leave no time for the next hosts' handshakes. */
+const PAUSE_MS_PER_SESSION = 0.8;
+const SESSIONS_PAUSE_MAX_MS = 800;
 /** Lone joins that no pause follows. */
 const UNPAUSED: Budget = { burst: 8, regainMs: 250 };
 /** Bounds the time for which one transaction blocks the server. */
@@ -16,6 +19,8 @@ const BATCH_MAX = 256;
 export interface JoinBatchesDeps {
   /** Stores and publishes them. Returns a verdict for each. */
   commit(uses: readonly TokenUse[]): Promise<readonly JoinVerdict[]>;
+  /** Of connected agents. Absent: none. */
+  sessionCount?(): number;
   readonly clock: Pick<Clock, "nowMs">;
   readonly timers: Timers;
 }
@@ -58,7 +63,11 @@ export class JoinBatches {
     // After a lone join the pause is short. It lets the joins that arrived meanwhile form a batch.
     const [minMs, maxMs] = taken.length === 1 ? [0, PAUSE_MIN_MS] : [PAUSE_MIN_MS, PAUSE_MAX_MS];
     const pauseMs = Math.min(maxMs, Math.max(minMs, (clock.nowMs() - startMs) * PAUSE_PER_WORK));
-    timers.after(pauseMs, () => void this.#commitWaiting());
+    const pushMs = (this.#deps.sessionCount?.() ?? 0) * PAUSE_MS_PER_SESSION;
+    timers.after(
+      Math.max(pauseMs, Math.min(SESSIONS_PAUSE_MAX_MS, pushMs)),
+      () => void this.#commitWaiting(),
+    );
   }
 
   async #commit(batch: readonly Waiting[]): Promise<void> {

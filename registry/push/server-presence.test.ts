@@ -24,10 +24,10 @@ test("the spread grows with the hosts that one survivor must admit", () => {
   const spreadOf = (hosts: number, ...servers: string[][]) => serverListOf(servers, hosts).spreadMs;
   expect([10, 1_000, 10_000].map((hosts) => spreadOf(hosts, [A]))).toEqual([
     0,
-    4_096,
+    6_144,
     SPREAD_MS_MAX,
   ]);
-  expect(spreadOf(1_000, [A], [A2], [B])).toBe(2_048);
+  expect(spreadOf(1_000, [A], [A2], [B])).toBe(3_072);
 });
 
 test("agents hear of changes only, and keep the list while the store is away", async () => {

@@ -12,8 +12,9 @@ import type { Log } from "../../agent/base/log.ts";
 import type { Store } from "../store/store.ts";
 
 export const PRESENCE_LOOK_MS = 3_000;
-/** Agents arrive at one server this far apart, on average. A new session costs about that much CPU time on a slow core. */
-const ARRIVAL_GAP_MS = 4;
+/** Agents arrive at one server this far apart, on average. A new session costs 4 ms of a slow core.
+ *  The gap must be longer: the runtime serves the newest handshake first, so an operator can wait for the whole of an overload. */
+const ARRIVAL_GAP_MS = 6;
 /** Below this an agent's own back-off spreads as much. */
 const SPREAD_MS_MIN = 128;
 /** Failed looks in a row before a hand-over. If the store itself is down, the other servers have failed once by then. */
@@ -111,9 +112,10 @@ export function serverListOf(advertised: ServerList["servers"], hosts: number): 
   const groups = advertised.flatMap((urls) => (isShared(urls) ? urls.map((url) => [url]) : [urls]));
   const unique = new Map(groups.map((urls) => [urls.join(), urls]));
   const servers = [...unique.values()].sort().slice(0, SERVERS_MAX);
-  // At worst all hosts sit on the lost server. Powers of two keep a growing mesh from changing the list at each join.
+  // At worst all hosts sit on the lost server. Four steps per doubling keep a growing mesh from changing the list at each join.
   const survivors = Math.max(1, servers.length - 1);
   const neededMs = Math.max(1, (hosts * ARRIVAL_GAP_MS) / survivors);
-  const spreadMs = Math.min(SPREAD_MS_MAX, 2 ** Math.ceil(Math.log2(neededMs)));
+  const stepMs = 2 ** Math.floor(Math.log2(neededMs)) / 4;
+  const spreadMs = Math.min(SPREAD_MS_MAX, Math.ceil(neededMs / stepMs) * stepMs);
   return { type: "servers", servers, spreadMs: spreadMs < SPREAD_MS_MIN ? 0 : spreadMs };
 }
