@@ -85,7 +85,7 @@ async function startSidecar(hasAcl: boolean) {
       Name: "db",
       Protocol: "http",
     });
-    const SidecarService = { Port: port, Proxy: { Config: { bind_address: "127.0.0.1" } } };
+    const SidecarService = { Port: port, Address: "127.0.0.1" };
     const service = { Name: "db", Port: app.port, Connect: { SidecarService } };
     await consul.ask("PUT", "/v1/agent/service/register", service);
     const words = ["connect", "envoy", "-bootstrap", "-sidecar-for=db"];
