@@ -55,7 +55,8 @@ export class FollowUps {
 
   /** After a look without an answer: asks until the member answers. */
   lookAgain(member: Member): void {
-    this.#schedule(member, member.isGivenUp ? this.#steadyMs : RELOOK_MS);
+    const sharedMs = this.#deps.table.isStranger(member) ? this.#sharedMs(member) : 0;
+    this.#schedule(member, Math.max(sharedMs, member.isGivenUp ? this.#steadyMs : RELOOK_MS));
     if (this.#deps.table.isLarge) this.#confirm(member, THIRDS_TRIES);
   }
 
@@ -120,21 +121,23 @@ export class FollowUps {
     return Math.max(RELOOK_MS, RELOOK_MS_PER_MEMBER * this.#deps.table.size);
   }
 
+  /** The pause that keeps all unreachable members within their budget. Members that fell silent together drift apart. */
+  #sharedMs({ place }: Member): number {
+    return RELOOK_MS_PER_UNREACHABLE * (this.#schedules.size - 1) * (1 + place / 2 ** 32);
+  }
+
   /** Replaces the member's schedule. Each pause is twice the last, up to a bound. */
   #schedule(member: Member, firstMs: number): void {
     const { table, after } = this.#deps;
     const schedule = {};
     this.#schedules.set(member, schedule);
-    // Members that fell silent together drift apart.
-    const spread = 1 + member.place / 2 ** 32;
     const askAfter = (pauseMs: number): void =>
       after(pauseMs, () => {
         if (this.#schedules.get(member) !== schedule) return;
         if (!member.isUnreachable || !table.has(member)) return void this.#schedules.delete(member);
         this.#askAgain(member);
         const aloneMs = table.isSparse && !member.wasHeard ? RELOOK_MAX_MS : this.#steadyMs;
-        const sharedMs = RELOOK_MS_PER_UNREACHABLE * (this.#schedules.size - 1) * spread;
-        askAfter(Math.min(2 * pauseMs, Math.max(aloneMs, sharedMs)));
+        askAfter(Math.min(2 * pauseMs, Math.max(aloneMs, this.#sharedMs(member))));
       });
     askAfter(firstMs);
   }

@@ -56,6 +56,11 @@ export class MemberTable {
     return this.isLarge && !this.#tracksAll;
   }
 
+  /** A config server in a large pool has heard nothing from or of this member. A firewall can make that true of thousands. */
+  isStranger(member: Member): boolean {
+    return this.#tracksAll && this.isLarge && member.known === undefined;
+  }
+
   /** Makes a record if there is none. Undefined: the server names no such other member. */
   get(name: string): Member | undefined {
     const member = this.#members.get(name);

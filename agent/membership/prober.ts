@@ -232,12 +232,19 @@ export class Prober {
     const patience = this.#after(timeoutMs, () => {
       if (asked !== undefined) asked.patience = undefined;
       if (member.heardMs >= sentMs) this.#deps.awareness.note(-1);
+      else if (this.#deps.table.isStranger(member)) this.#putOff(member);
       else if (this.#awayMs >= sentMs) this.#probeAnew(member, sentMs);
       else this.#probeByOthers(member, { sentMs, timeoutMs });
     });
     if (asked === undefined) return;
     asked.patience = patience;
     asked.isInTurn = true;
+  }
+
+  /** A look at a stranger could neither accuse nor lower it. So its further questions share the budget of unreachable members. */
+  #putOff(member: Member): void {
+    member.isUnreachable = true;
+    this.followUps.lookAgain(member);
   }
 
   #probeByOthers(

@@ -14,12 +14,17 @@ interface Shared {
 /** Tasks that wait this long may wait a second more. */
 const LONG_MS = 5_000;
 const LONG_SLACK_MS = 1_000;
+/** A search for due tasks visits all of them. So it is followed by a pause, of 1 ms for this many tasks. */
+const TASKS_PER_PAUSE_MS = 16;
 
 /** A wake-up of an idle thread costs some 100 us, most tasks less: those with slack run when another one is due. */
 export function systemTimers(): Timers {
   const shared = new Set<Shared>();
+  let freeAtMs = 0;
   const runShared = (): void => {
     const nowMs = performance.now();
+    if (nowMs < freeAtMs) return;
+    freeAtMs = nowMs + Math.floor(shared.size / TASKS_PER_PAUSE_MS);
     for (const one of shared) if (one.dueMs <= nowMs) one.run();
   };
   return {

@@ -68,11 +68,11 @@ export class SecretBook {
     state: Pick<MeshState, "resources" | "hosts" | "secrets">,
     nowMs: number,
   ): CredentialView[] {
-    const needs = [...credentialsByHost(state)];
     const { secrets } = state;
     const names = secrets.flatMap(
       ({ name }) => /^(?:credential|order)\/(.+)$/.exec(name)?.[1] ?? [],
     );
+    const needs = names.length === 0 ? [] : [...credentialsByHost(state)];
     return [...new Set(names)].sort().flatMap((name) => {
       const kept = this.read<Kept>(secrets, secretOf(name));
       const order = this.read<Order>(secrets, orderOf(name));

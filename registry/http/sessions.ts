@@ -14,6 +14,7 @@ import { Admission } from "./admission.ts";
 import { hostOf } from "./host-of.ts";
 import type { Limits } from "./limits.ts";
 import { bindingsOf } from "./listener.ts";
+import { textFrame } from "./text-frame.ts";
 
 export const SESSION_PATH = "/v1/session";
 /** A dead agent is noticed after at most twice this. */
@@ -32,7 +33,11 @@ export class Sessions {
   readonly #trustDomain: string;
   readonly #deps: SessionsDeps;
   readonly #admission: Admission;
-  readonly #server = new WebSocketServer({ noServer: true, maxPayload: AGENT_MESSAGE_BYTES_MAX });
+  readonly #server = new WebSocketServer({
+    noServer: true,
+    maxPayload: AGENT_MESSAGE_BYTES_MAX,
+    perMessageDeflate: false,
+  });
 
   constructor(config: { readonly trustDomain: string }, deps: SessionsDeps) {
     this.#trustDomain = config.trustDomain;
@@ -92,12 +97,13 @@ export class Sessions {
 
   #serve(ws: WebSocket, socket: TLSSocket, who: AgentPeer): void {
     const { host } = who;
-    const session = this.#deps.hub.connect(who, socketOf(ws, socket, this.#deps));
+    const silentMs = silenceOf(ws, this.#deps.clock);
+    const session = this.#deps.hub.connect(who, socketOf(ws, socket, silentMs, this.#deps.timers));
     if (session === undefined) {
       ws.close(1013, "this server has all the sessions it takes");
       return;
     }
-    const stopPinging = keepAlive(ws, this.#deps.timers);
+    const stopPinging = keepAlive(ws, this.#deps.timers, silentMs);
     const isTooMuch = (bytes: number): boolean => {
       if (this.#deps.limits.said(host, who.remoteAddress, bytes) === 0) return false;
       session.close(1008, "the agent says too much");
@@ -143,23 +149,31 @@ const SIGNS_OF_LIFE = ["ping", "pong", "message"] as const;
 /** Also where the last sign is old: what came while this process was busy is read first. */
 const ANSWER_MIN_MS = 250;
 
+/** Returns a function that gives the time since the last sign of life. */
+function silenceOf(ws: WebSocket, clock: Clock): () => number {
+  let heardAtMs = clock.nowMs();
+  const onSign = (): void => {
+    heardAtMs = clock.nowMs();
+  };
+  for (const sign of SIGNS_OF_LIFE) ws.on(sign, onSign);
+  return () => clock.nowMs() - heardAtMs;
+}
+
 function socketOf(
   ws: WebSocket,
   socket: TLSSocket,
-  { clock, timers }: SessionsDeps,
+  silentMs: () => number,
+  timers: Timers,
 ): SessionSocket {
-  let heardAtMs = clock.nowMs();
-  for (const sign of SIGNS_OF_LIFE)
-    ws.on(sign, () => {
-      heardAtMs = clock.nowMs();
-    });
   return {
     send: (text) =>
       new Promise((resolve, reject) => {
+        if (ws.readyState !== ws.OPEN) return reject(new Error("the connection is closing"));
         // All messages of one turn share one TLS record and one system call.
         socket.cork();
         process.nextTick(() => socket.uncork());
-        ws.send(text, (cause) => (cause ? reject(cause) : resolve()));
+        // Without compression `ws` writes each of its own frames at once, so frames cannot interleave.
+        socket.write(textFrame(text), (cause) => (cause ? reject(cause) : resolve()));
       }),
     close: (code, reason) => ws.close(code, reason),
     answers: (silenceMaxMs) =>
@@ -171,7 +185,7 @@ function socketOf(
           resolve(isThere);
         };
         const [onSign, onEnd] = [settle(true), settle(false)];
-        const leftMs = heardAtMs + silenceMaxMs - clock.nowMs();
+        const leftMs = silenceMaxMs - silentMs();
         const timer = timers.after(Math.max(ANSWER_MIN_MS, leftMs), onEnd);
         for (const sign of SIGNS_OF_LIFE) ws.on(sign, onSign);
         ws.on("close", onEnd);
@@ -181,17 +195,25 @@ function socketOf(
   };
 }
 
-/** Returns how to stop. An unanswered ping ends the connection without a closing handshake nobody would answer. */
-export function keepAlive(ws: WebSocket, timers: Timers): () => void {
+/** Returns how to stop. An unanswered ping ends the connection without a closing handshake.
+ *  `silentMs`: the time since the peer's last frame. A peer that keeps sending gets no ping. */
+export function keepAlive(
+  ws: WebSocket,
+  timers: Timers,
+  silentMs = (): number => PING_INTERVAL_MS,
+): () => void {
   let isAnswered = true;
   const tick = (): void => {
     if (!isAnswered) {
       ws.terminate();
       return;
     }
-    isAnswered = false;
-    ws.ping();
-    timer = timers.after(PING_INTERVAL_MS, tick);
+    const leftMs = PING_INTERVAL_MS - silentMs();
+    if (leftMs <= 0) {
+      isAnswered = false;
+      ws.ping();
+    }
+    timer = timers.after(leftMs > 0 ? leftMs : PING_INTERVAL_MS, tick);
   };
   let timer = timers.after(PING_INTERVAL_MS, tick);
   ws.on("pong", () => {

@@ -11,7 +11,7 @@ import { type EdgeRefusal, normalized, refusalOf } from "./edge-admission.ts";
 import { EdgeRecord, MINUTE_MS, MINUTES } from "./edge-record.ts";
 import type { MeshFacts } from "./mesh-facts.ts";
 
-/** Edges of the whole mesh, each 14 KB: 70 MB at the most. The one that was silent for longest goes first. */
+/** Edges of the whole mesh, each 3 to 14 KB: 70 MB at the most. The one that was silent for longest goes first. */
 export const EDGES_MAX = 5_000;
 /** A full history keeps an edge that was reported this recently. Otherwise a large mesh would replace every edge at every report. */
 const LIVE_MS = 3 * EDGE_REPORT_INTERVAL_MS;
@@ -35,6 +35,8 @@ export class EdgeHistory {
   readonly #records = new Map<string, EdgeRecord>();
   readonly #tellers = new Map<string, Teller>();
   readonly #refused = new Map<Refused, number>();
+  /** No edge was last reported before this. It saves most searches for the first entry, which must skip all moved ones. */
+  #oldestMs = Number.NEGATIVE_INFINITY;
   #omitted = 0;
   #evicted = 0;
 
@@ -95,29 +97,32 @@ export class EdgeHistory {
     } else this.#records.delete(key); // to come back as the last
     this.#records.set(key, record);
     record.heardAtMs = nowMs;
+    this.#oldestMs = Math.min(this.#oldestMs, nowMs); // The wall clock can go back.
     record.add(sample, nowMs - overMs, nowMs);
     return undefined;
   }
 
   #forgetOld(nowMs: number): void {
-    for (const [key, record] of this.#records) {
-      if (nowMs - record.heardAtMs < MINUTES * MINUTE_MS) return;
-      this.#forget(key, record);
-    }
+    while (this.#forgetFirst(nowMs - MINUTES * MINUTE_MS));
   }
 
   /** False: all edges are live. */
   #evictFirst(nowMs: number): boolean {
-    const [first] = this.#records;
-    if (first === undefined || nowMs - first[1].heardAtMs < LIVE_MS) return false;
-    this.#forget(...first);
+    if (!this.#forgetFirst(nowMs - LIVE_MS)) return false;
     this.#evicted++;
     return true;
   }
 
-  #forget(key: string, record: EdgeRecord): void {
+  /** False: every edge was reported after `untilMs`. */
+  #forgetFirst(untilMs: number): boolean {
+    const [first] = this.#oldestMs > untilMs ? [] : this.#records;
+    if (first === undefined) return false;
+    const [key, record] = first;
+    this.#oldestMs = record.heardAtMs;
+    if (record.heardAtMs > untilMs) return false;
     this.#records.delete(key);
     this.#tellerOf(record.host).edges--;
+    return true;
   }
 
   /** Hosts are members, so bounded by the store. */

@@ -1,4 +1,4 @@
-// One edge's last hour, of fixed size: slots of SLOT_MS for the last minutes, one of a minute for the hour. What a report tells of
+// One edge's last hour, of bounded size: slots of SLOT_MS for the last minutes, one of a minute for the hour. What a report tells of
 // [from, to) is spread over the slots it overlaps, so that a steady rate shows as steady, however reports and slots fall.
 import { type EdgeSample, type FailedAnswer, HISTOGRAM_BOUNDS } from "../../agent/api/edges.ts";
 
@@ -32,20 +32,24 @@ interface HeardAnswer extends FailedAnswer {
   readonly atMs: number;
 }
 
-/** A ring of slots, each stamped with the time it stands for, so that an old one is never taken for a new one. */
+/** A ring of slots, each stamped with the time it stands for, so that an old one is never taken for a new one.
+ *  Most fields of an edge stay zero, so a field gets its column with its first amount. */
 class Ring {
   readonly #slotMs: number;
   readonly #stamps: Float64Array;
-  readonly #numbers: Float32Array;
+  /** The field of each column. */
+  readonly #fields: number[] = [];
+  /** Column after column. */
+  #numbers = new Float32Array(0);
 
   constructor(slotMs: number, slots: number) {
     this.#slotMs = slotMs;
     this.#stamps = new Float64Array(slots).fill(-1);
-    this.#numbers = new Float32Array(slots * FIELDS);
   }
 
   /** Spreads `amounts` evenly over [fromMs, toMs). */
   add(amounts: Float64Array, fromMs: number, toMs: number): void {
+    this.#addColumns(amounts);
     const spanMs = toMs - fromMs;
     const last = Math.ceil(toMs / this.#slotMs) - 1;
     for (let slot = Math.floor(fromMs / this.#slotMs); slot <= last; slot++) {
@@ -55,27 +59,38 @@ class Ring {
     }
   }
 
+  #addColumns(amounts: Float64Array): void {
+    const fields = this.#fields;
+    for (let field = 0; field < FIELDS; field++)
+      if (amounts[field] !== 0 && !fields.includes(field)) fields.push(field);
+    const length = fields.length * this.#stamps.length;
+    if (length === this.#numbers.length) return;
+    const numbers = new Float32Array(length);
+    numbers.set(this.#numbers);
+    this.#numbers = numbers;
+  }
+
   #addTo(slot: number, amounts: Float64Array, share: number): void {
-    const at = slot % this.#stamps.length;
-    const first = at * FIELDS;
-    if (this.#stamps[at] !== slot) {
-      this.#stamps[at] = slot;
-      this.#numbers.fill(0, first, first + FIELDS);
-    }
-    for (let i = 0; i < FIELDS; i++) {
-      const amount = amounts[i] as number;
-      if (amount !== 0)
-        this.#numbers[first + i] = (this.#numbers[first + i] as number) + amount * share;
+    const slots = this.#stamps.length;
+    let at = slot % slots;
+    const isSame = this.#stamps[at] === slot;
+    this.#stamps[at] = slot;
+    for (const field of this.#fields) {
+      const before = isSame ? (this.#numbers[at] as number) : 0;
+      this.#numbers[at] = before + (amounts[field] as number) * share;
+      at += slots;
     }
   }
 
   /** Adds to `sum` the slots [first, last). */
   sum(sum: Float64Array, first: number, last: number): void {
+    const slots = this.#stamps.length;
     for (let slot = first; slot < last; slot++) {
-      const at = slot % this.#stamps.length;
+      let at = slot % slots;
       if (this.#stamps[at] !== slot) continue;
-      for (let i = 0; i < FIELDS; i++) {
-        sum[i] = (sum[i] as number) + (this.#numbers[at * FIELDS + i] as number);
+      for (const field of this.#fields) {
+        sum[field] = (sum[field] as number) + (this.#numbers[at] as number);
+        at += slots;
       }
     }
   }
@@ -105,6 +120,7 @@ export class EdgeRecord {
     const amounts = amountsOf(sample);
     this.#fine.add(amounts, fromMs, toMs);
     this.#minutes.add(amounts, fromMs, toMs);
+    if (sample.answers.length === 0) return;
     const heard = sample.answers.map((answer) => ({ ...answer, atMs: toMs }));
     this.#answers = [...this.#answers, ...heard].slice(-ANSWERS_KEPT);
   }

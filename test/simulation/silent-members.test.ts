@@ -30,6 +30,21 @@ test.each([
   expect(pool.msUntil(isSeen, 30_000)).toBeLessThan(3_000);
 });
 
+test("a server dials few of 300 members that never answer, and finds one that starts later", () => {
+  const config = { members: 301, seed: 1, loss: 0, delayMaxMs: 2, isUnsealed: true };
+  const pool = new SimulatedPool({ ...config, server: "vm-0" });
+  const [server, sleeper] = [pool.nodes[0], pool.nodes[3]] as [SimulatedNode, SimulatedNode];
+  for (const node of pool.nodes.slice(1)) node.crash();
+  const dials = spyOn(server, "ask");
+  pool.clock.pass(30_000);
+  expect(dials.mock.calls.length / 30).toBeWithin(1, 10);
+  expect(server.lowered.size).toBe(0);
+  sleeper.start();
+  const isSeen = (): boolean =>
+    server.views.some((one) => one.name === "vm-3" && one.rttMs !== undefined);
+  expect(pool.msUntil(isSeen, 200_000)).toBeLessThan(150_000);
+});
+
 test("two halves that were cut apart for long find each other within seconds", () => {
   const pool = poolOf(24);
   pool.clock.pass(3_000);

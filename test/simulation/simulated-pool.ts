@@ -24,6 +24,8 @@ export interface PoolConfig {
   readonly isUnsealed?: boolean;
   /** Every so many members are of a version that knows no heartbeats; 1: all. */
   readonly oldOnes?: number;
+  /** The name of a member that keeps a record of all others, as a config server does. */
+  readonly server?: string;
   /** Whether one member sends traffic to another. Default: all call all. */
   calls?(from: SimulatedNode, to: string): boolean;
 }
@@ -241,7 +243,7 @@ export class SimulatedNode implements GossipNet {
     this.lowered.clear();
     this.isUp = true;
     this.swim = new Swim(
-      { name: this.name },
+      { name: this.name, tracksAll: this.name === this.#pool.config.server },
       {
         ...this.#time,
         heartbeats: this.#seat(),

@@ -1,0 +1,22 @@
+import { expect, mock, test } from "bun:test";
+import { EventEmitter } from "node:events";
+import type { WebSocket } from "ws";
+import { VirtualClock } from "../../test/support/virtual-clock.ts";
+import { keepAlive, PING_INTERVAL_MS } from "./sessions.ts";
+
+test("an agent that keeps sending gets no ping, and is dropped two intervals after its last frame", () => {
+  const clock = new VirtualClock();
+  const ws = Object.assign(new EventEmitter(), { ping: mock(), terminate: mock() });
+  let heardAtMs = clock.nowMs();
+  keepAlive(ws as unknown as WebSocket, clock, () => clock.nowMs() - heardAtMs);
+  for (let second = 0; second < 33; second++) {
+    clock.pass(1_000);
+    heardAtMs = clock.nowMs();
+  }
+  expect(ws.ping).not.toHaveBeenCalled();
+  clock.pass(2 * PING_INTERVAL_MS - 1);
+  expect(ws.ping).toHaveBeenCalledTimes(1);
+  expect(ws.terminate).not.toHaveBeenCalled();
+  clock.pass(1);
+  expect(ws.terminate).toHaveBeenCalledTimes(1);
+});
