@@ -232,7 +232,8 @@ suite("Mesos tasks", () => {
         (await requests(host, '_workload="api-')) + (await requests(host, '_workload="front-')),
       ).toBe(0);
     }
-    expect(await callFrom("front.1", "api")).toContain("called by front");
+    // The caller's agent may still list the task that the last test killed.
+    await untilText("called by front", () => callFrom("front.1", "api"));
     // The server accepts the hosts' reports under these names.
     const edges = () => mesh.meshctl("edges", "--workloads");
     await untilText(
