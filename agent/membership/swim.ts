@@ -462,8 +462,10 @@ export class Swim {
     this.#isNewsDue = this.#queue.size > 0 && !this.#isStopped;
     if (!this.#isNewsDue) return;
     const message: Message = { is: "gossip", from: this.#table.self };
-    for (const member of this.#table.sample(NEWS_FANOUT, (one) => !one.isUnreachable))
-      this.#say(member, message);
+    const receivers = this.#table.sample(NEWS_FANOUT, (one) => !one.isUnreachable);
+    for (const member of receivers) this.#say(member, message);
+    // A letter to a claim's subject does not count as a ride. Without another receiver, that claim would stay in the queue for ever.
+    if (receivers.length === 1) this.#queue.forget((receivers[0] as Member).name);
     this.#deps.timers.after(NEWS_EVERY_MS, () => this.#spread());
   }
 

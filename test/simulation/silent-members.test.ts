@@ -82,3 +82,17 @@ test("with 10,000 members, the death of a host that has just returned is held ba
   clock.pass(1_000);
   expect(dead).toEqual([member]);
 });
+
+test("a pool of two is quiet again after one member was suspected", () => {
+  const pool = poolOf(2);
+  const stalled = pool.nodes[1] as SimulatedNode;
+  pool.clock.pass(3_000);
+  stalled.freeze();
+  pool.clock.pass(3_000);
+  stalled.thaw();
+  pool.clock.pass(30_000);
+  expect(pool.disagreement()).toBeUndefined();
+  const before = pool.datagrams;
+  pool.clock.pass(30_000);
+  expect((pool.datagrams - before) / 30).toBeLessThan(1);
+});
