@@ -1,5 +1,5 @@
 // One real agent, with its redirect, in a mesh of 20 services and in one of 5,000. Its workload calls 20 in both.
-// The services are ServiceEntries and the agent is the only host, so that gossip has no part in the figures.
+// The services are ServiceEntries and the agent is the only host, so it gossips only with the server.
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { chmodSync, chownSync, copyFileSync, mkdtempSync, rmSync } from "node:fs";
@@ -145,7 +145,9 @@ function startAgent(executable: string, token: string) {
   const join = as(AGENT_UID, program, "join", "-", "--no-check", ...state);
   execFileSync("ip", join, { input: token, env, stdio: "pipe" });
   const words = ["agent", ...state, "--admin-socket", socket, "--log-level", "error"];
-  const child = spawn("ip", as(AGENT_UID, program, ...words), { env, stdio: "inherit" });
+  // On a loaded machine an agent may start a second data thread, whose 10 MB would hide the cost of the services.
+  const command = as(AGENT_UID, program, ...words, "--workers", "1");
+  const child = spawn("ip", command, { env, stdio: "inherit" });
   const pid = child.pid ?? 0;
   return {
     pid,
