@@ -40,6 +40,7 @@ export class Member {
   /** Others that asked it for us in vain. */
   #missedBy: readonly string[] = NO_ONE;
   #missedByMin = MISSED_BY;
+  #isMissedByOthers = false;
   /** When it was last asked in its turn. */
   probedMs = Number.NEGATIVE_INFINITY;
   rttMs: number | undefined;
@@ -83,23 +84,28 @@ export class Member {
   }
 
   get isMissedByOthers(): boolean {
-    return this.#missedBy.length >= this.#missedByMin;
+    return this.#isMissedByOthers;
   }
 
-  /** So many others are asked to look for us. */
+  /** Sets the quorum for the next answers of thirds. It must not change `isDown`: the prober reports a change only after an answer. */
   askedBy(thirds: number): void {
     this.#missedByMin = Math.max(1, Math.min(MISSED_BY, thirds));
   }
 
-  /** What one of them told. */
+  /** Counts one third's answer. A quorum holds until a third reaches the member. */
   noteThird(third: string, hasAnswer: boolean): void {
-    if (hasAnswer) this.forgetThirds();
-    else if (this.#missedBy.length < MISSED_BY && !this.#missedBy.includes(third))
+    if (hasAnswer) {
+      this.forgetThirds();
+      return;
+    }
+    if (this.#missedBy.length < MISSED_BY && !this.#missedBy.includes(third))
       this.#missedBy = [...this.#missedBy, third];
+    this.#isMissedByOthers ||= this.#missedBy.length >= this.#missedByMin;
   }
 
   forgetThirds(): void {
     this.#missedBy = NO_ONE;
+    this.#isMissedByOthers = false;
   }
 
   /** `poolMs`: as PoolClock has it. */
