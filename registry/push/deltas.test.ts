@@ -1,8 +1,10 @@
 // What a change costs on the wire, and when a host counts as current.
 import { afterEach, beforeEach, expect, test } from "bun:test";
+import type { ResourceDocument } from "../../agent/api/session.ts";
 import { fullTierTest } from "../../test/support/full-tier.ts";
 import { documentOf, fillerOf, PushedAgent, PushedMesh } from "../../test/support/pushed-mesh.ts";
 import { SqliteStore } from "../store/sqlite.ts";
+import { keyOf } from "../store/store.ts";
 import { granted, readyWith } from "./host-changes.ts";
 
 const HOSTS = ["a", "b", "c", "old"];
@@ -159,6 +161,40 @@ test("a rule is told that another has its host, also where that host is no servi
     rule("shop/second", { http: [{ directResponse: { status: 404 } }] }),
   ]);
   expect(JSON.stringify(applied)).toContain("VirtualService shop/first");
+});
+
+test("a second policy for the whole mesh gets its warning while no host runs a Workload", async () => {
+  const policy = (name: string) =>
+    documentOf("security.istio.io/v1/PeerAuthentication", `istio-system/${name}`, {});
+  expect(await world.mesh.remove(keyOf(WEB as ResourceDocument), "ann")).toMatchObject({
+    ok: true,
+  });
+  await apply(policy("first"));
+  const applied = await world.apply([policy("second")]);
+  expect(JSON.stringify(applied)).toContain("PeerAuthentication istio-system/first holds here");
+});
+
+test("a new service warns of a delegate's route to it, but not of a route that the delegate hides", async () => {
+  const rule = (ref: string, spec: object) =>
+    documentOf("networking.istio.io/v1/VirtualService", ref, spec);
+  const to = (subset: string) => [
+    { route: [{ destination: { host: "vault.bank.mesh", subset } }] },
+  ];
+  const services = [{ name: "vault", ports: [{ port: 80, protocol: "HTTP" }] }];
+  const addVault = async () =>
+    JSON.stringify(await world.apply([workload("bank/vault", ["a"], 1002, { services })], true));
+  await apply(
+    rule("shop/web", { hosts: ["web"], http: [{ delegate: { name: "child" } }] }),
+    rule("shop/child", { http: to("delegated") }),
+  );
+  expect(await addVault()).toContain("is delegated, which no DestinationRule");
+  await apply(
+    rule("shop/child", { http: [{ directResponse: { status: 404 } }] }),
+    rule("shop/younger", { hosts: ["web"], http: to("hidden") }),
+  );
+  const applied = await addVault();
+  expect(applied).toContain('"ok":true');
+  expect(applied).not.toContain("is hidden");
 });
 
 fullTierTest()(

@@ -3,7 +3,8 @@
 import { ROOT_NAMESPACE, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/session.ts";
 import type { Problem } from "../../agent/base/result.ts";
-import { GUARDING, hostsIn, isGateway, isWide, ROUTING } from "./trial-slice.ts";
+import { hostsIn } from "./rule-words.ts";
+import { GUARDING, isGateway, isWide, ROUTING } from "./trial-slice.ts";
 import type { Publication } from "./units.ts";
 
 interface Reach {

@@ -1,4 +1,5 @@
 // The incremental path against a server that starts from nothing, after each of many random changes.
+// INCREMENTAL_SEEDS sets the number of seeds, and SEED the first. A seed takes about 3 CPU-seconds in the full tier.
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -14,7 +15,8 @@ import { problemKey, trialOf } from "./check-compiles.ts";
 import { configured, granted, moved, readyWith } from "./host-changes.ts";
 
 const isFullTier = process.env["IRONMESH_TIER"] === "full";
-const SEEDS = Number(process.env["SEEDS"] ?? (isFullTier ? 6 : 1));
+const SEEDS = Number(process.env["INCREMENTAL_SEEDS"] ?? (isFullTier ? 40 : 1));
+const FIRST_SEED = Number(process.env["SEED"] ?? 1);
 const STEPS = isFullTier ? 80 : 30;
 const HOSTS = ["h0", "h1", "h2", "h3"];
 const SPACES = ["shop", "bank"];
@@ -249,7 +251,7 @@ function compareUnits(world: PushedMesh, oracle: PushedMesh, agents: readonly Pu
   }
 }
 
-for (let seed = 1; seed <= SEEDS; seed++)
+for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++)
   test(`verdicts, units and agents' versions equal those of a server that starts from nothing (seed ${seed})`, async () => {
     const dice = new Dice(seed);
     const directory = mkdtempSync(`${tmpdir()}/ironmesh-incremental-`);

@@ -13,6 +13,16 @@ import type { CatalogService, ResourceDocument } from "../../agent/api/session.t
 import { isSameJson } from "../../agent/base/same-json.ts";
 import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../../agent/policy/compile/books.ts";
 import { type Labels, labelsHold } from "../../agent/policy/labels.ts";
+import {
+  hostsIn,
+  isDelegate,
+  isParent,
+  labelOf,
+  mentions,
+  nameOf,
+  withDelegates,
+  wordsOf,
+} from "./rule-words.ts";
 import type { Publication, ScopedUnit } from "./units.ts";
 
 /** Kinds that apply to the services they name. */
@@ -42,7 +52,7 @@ export interface Slice {
   hasService(service: CatalogService): boolean;
   /** Of the documents that all hosts are sent, those in the slice. */
   sharedOf(all: readonly ResourceDocument[]): ResourceDocument[];
-  /** Of one host's documents, all but the policies that select none of its Workloads. */
+  /** Of one host's documents, all but the policies whose selectors match none of its Workloads. */
   documentsOf(host: string, all: readonly ResourceDocument[]): ResourceDocument[];
 }
 
@@ -68,25 +78,31 @@ export function sliceOf(input: SliceInput): Slice | undefined {
   const entered = new Set(
     workloads.map(namespaceOf).filter((one) => after.runs(one) && !input.before.runs(one)),
   );
-  const seeds = [...documents, ...routing.filter((one) => entered.has(namespaceOf(one)))];
-  if (after.resources.some((one) => entered.has(namespaceOf(one)) && affectsAll(one)))
-    return undefined;
+  const awakened = after.resources.filter((one) => entered.has(namespaceOf(one)));
+  if (awakened.some(affectsAll)) return undefined;
+  const seeds = [...documents, ...awakened];
   const { labels, hosts, rules } = follow(input, seeds, routing);
   const mentioned = new Set([...labels, ...[...hosts].map(labelOf)]);
   // Each version has its own objects of the same resources.
-  const byName = Map.groupBy([...documents, ...rules], ({ metadata }) => metadata.name);
+  const byName = Map.groupBy([...seeds, ...rules], ({ metadata }) => metadata.name);
   const isAmong = (one: ResourceDocument): boolean =>
     byName.get(one.metadata.name)?.some((it) => titleOf(it) === titleOf(one)) === true;
   return {
     hosts: hostsOf(input, documents, rules),
     hasService: ({ host }) => hosts.has(host) || labels.has(labelOf(host)),
     sharedOf: (all) =>
-      all.filter((one) => !ROUTING.has(one.kind) || mentions(one, mentioned) || isAmong(one)),
+      withDelegates(
+        all.filter((one) => !ROUTING.has(one.kind) || mentions(one, mentioned) || isAmong(one)),
+        all,
+      ),
     documentsOf: (host, all) => {
       // The same policies on both sides of the change, so that an old warning does not look new.
       const local = [...input.before.workloadsOn(host), ...after.workloadsOn(host)];
+      // Policies without a selector contend with each other also on a host without Workloads.
+      const labelSets = [{}, ...local.map(labelsOf)];
       return all.filter(
-        (one) => !GUARDING.has(one.kind) || local.some((it) => selects(one, it)) || isAmong(one),
+        (one) =>
+          !GUARDING.has(one.kind) || labelSets.some((it) => selects(one, it)) || isAmong(one),
       );
     },
   };
@@ -127,9 +143,10 @@ function follow(
   ];
   const names = new Set([...[...hosts].map(labelOf), ...sought]);
   const direct = routing.filter((one) => isWide(one) || mentions(one, names));
-  // Delegates have no hosts: only their parents lead to them.
-  const delegates = new Set(allWords(direct.filter((one) => wordsOf(one).has(DELEGATE))));
-  const rules = [...direct, ...routing.filter((one) => delegates.has(nameOf(one)))];
+  // A delegate has no hosts, so the compiler reaches its routes only through its parents.
+  const delegates = new Set(direct.filter(isDelegate).map(nameOf));
+  const parents = routing.filter((one) => isParent(one) && mentions(one, delegates));
+  const rules = withDelegates([...direct, ...parents], routing);
   const reached = [...sought, ...allWords(rules)].filter((word) => known.has(word));
   // Some warnings are about a namespace. An unchanged service of it shows that they are not new.
   const spaces = new Set(
@@ -165,7 +182,11 @@ function hostsOf(
     (host) => !isSameJson(withoutHosts(before, host), withoutHosts(after, host)),
   );
   const guards = documents.filter(({ kind }) => GUARDING.has(kind));
-  const spaces = new Set([...rules].flatMap((one) => [namespaceOf(one), ...wordsOf(one)]));
+  const spaces = new Set([
+    ...[...rules].flatMap((one) => [namespaceOf(one), ...wordsOf(one)]),
+    // A policy that selects no Workload is still compiled on the hosts of its namespace.
+    ...guards.map(namespaceOf),
+  ]);
   const hasSelectors = [...rules].some(({ spec }) =>
     Object.hasOwn(spec as object, "workloadSelector"),
   );
@@ -197,59 +218,19 @@ const isCrowded = (workloads: readonly ResourceDocument[]): boolean =>
 export const isGateway = (workload: ResourceDocument): boolean =>
   readWorkload(workload).process.agent === true;
 
-function selects({ spec }: ResourceDocument, workload: ResourceDocument): boolean {
+function selects({ spec }: ResourceDocument, labels: Labels): boolean {
   const { selector } = spec as { readonly selector?: { readonly matchLabels?: Labels } };
-  return labelsHold(selector?.matchLabels ?? {}, workload.metadata.labels ?? {});
+  return labelsHold(selector?.matchLabels ?? {}, labels);
 }
 
 const appliesTo = (policy: ResourceDocument, workload: ResourceDocument): boolean =>
   [namespaceOf(workload), ROOT_NAMESPACE].includes(namespaceOf(policy)) &&
-  selects(policy, workload);
+  selects(policy, labelsOf(workload));
 
 /** The rule names services by a wildcard, or picks their endpoints or callers by labels. */
 export const isWide = (rule: ResourceDocument): boolean =>
   (rule.spec as { readonly workloadSelector?: unknown }).workloadSelector !== undefined ||
   hostsIn(rule).some((one) => one.includes("*"));
 
-/** The hosts that an Istio rule is for, as it writes them. */
-export function hostsIn({ spec }: ResourceDocument): readonly string[] {
-  const { host, hosts = [] } = spec as {
-    readonly host?: string;
-    readonly hosts?: readonly string[];
-  };
-  return host === undefined ? hosts : [host, ...hosts];
-}
-
-function mentions(document: ResourceDocument, names: ReadonlySet<string>): boolean {
-  for (const word of wordsOf(document)) if (names.has(word)) return true;
-  return false;
-}
-
-/** Among a rule's words if it has the field `delegate`. No DNS label looks like it. */
-const DELEGATE = "/delegate";
-const words = new WeakMap<ResourceDocument, ReadonlySet<string>>();
-
-/** The first label of the document's name, and of each part between slashes of each text in its spec. */
-function wordsOf(document: ResourceDocument): ReadonlySet<string> {
-  const known = words.get(document);
-  if (known !== undefined) return known;
-  const found = new Set([nameOf(document)]);
-  const visit = (value: unknown): void => {
-    if (typeof value === "string") for (const part of value.split("/")) found.add(labelOf(part));
-    if (typeof value !== "object" || value === null) return;
-    if (Object.hasOwn(value, "delegate")) found.add(DELEGATE);
-    for (const inner of Object.values(value)) visit(inner);
-  };
-  visit(document.spec);
-  words.set(document, found);
-  return found;
-}
-
-function labelOf(name: string): string {
-  const [dot, colon] = [name.indexOf("."), name.indexOf(":")];
-  const end = dot < 0 || (colon >= 0 && colon < dot) ? colon : dot;
-  return (end < 0 ? name : name.slice(0, end)).toLowerCase();
-}
-
-const nameOf = ({ metadata }: ResourceDocument): string => labelOf(metadata.name);
+const labelsOf = ({ metadata }: ResourceDocument): Labels => metadata.labels ?? {};
 const namespaceOf = ({ metadata }: ResourceDocument): string => metadata.namespace;
