@@ -15,6 +15,7 @@ export interface CatalogHost {
   /** See HostRecord. */
   readonly taken?: readonly string[];
   readonly ready?: readonly string[];
+  readonly joinedAtMs?: number;
 }
 
 export interface CatalogInput {

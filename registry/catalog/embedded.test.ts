@@ -147,3 +147,19 @@ test("a workload with a probe has endpoints where its app is ready", () => {
   expect(endpoints.map(({ address }) => address)).toEqual(["10.0.0.1"]);
   expect(found.value.warnings).toEqual([]);
 });
+
+test("a host that took over a dead host's address is listed first, so agents follow its health", () => {
+  const found = view(
+    [
+      workload("v1", { hosts: ["dead", "other"], services: [HTTP] }),
+      workload("v2", { hosts: ["new"], services: [HTTP] }),
+    ],
+    [
+      { ...host("dead", "10.0.0.1"), joinedAtMs: 1 },
+      { ...host("other", "10.0.0.2"), joinedAtMs: 2 },
+      { ...host("new", "10.0.0.1"), joinedAtMs: 3 },
+    ],
+  );
+  const endpoints = found.ok ? found.value.endpoints.get("reviews.default.mesh") : [];
+  expect(endpoints?.map((one) => one.host)).toEqual(["other", "new", "dead"]);
+});

@@ -37,12 +37,17 @@ export class EmbeddedCatalog implements Catalog {
     }
     const { indexOf, changed } = allotment.value;
     const sorted = [...drafts.values()].sort((a, b) => (a.host < b.host ? -1 : 1));
+    const former = formerOwners(input.hosts);
     return ok({
       services: sorted.map((draft) => serviceOf(draft, indexOf.get(draft.host))),
       endpoints: new Map(
         sorted.map((draft) => [
           draft.host,
-          fitted(draft.host, inNetworks(draft.endpoints, gathered.networks), warnings),
+          fitted(
+            draft.host,
+            inNetworks(last(former, draft.endpoints), gathered.networks),
+            warnings,
+          ),
         ]),
       ),
       reservationsChanged: changed,
@@ -50,6 +55,26 @@ export class EmbeddedCatalog implements Catalog {
     });
   }
 }
+
+/** Hosts whose first address is also that of a host that joined later. Scaling groups reuse the addresses of dead hosts. */
+function formerOwners(hosts: readonly CatalogHost[]): ReadonlySet<string> {
+  const newest = new Map<string | undefined, number>();
+  for (const { addresses, joinedAtMs = 0 } of hosts)
+    newest.set(addresses[0], Math.max(joinedAtMs, newest.get(addresses[0]) ?? 0));
+  const former = hosts.filter(
+    ({ addresses, joinedAtMs = 0 }) => joinedAtMs < (newest.get(addresses[0]) ?? 0),
+  );
+  return new Set(former.map(({ name }) => name));
+}
+
+/** Moves these hosts' endpoints to the end. Of two endpoints at one address and port, agents use the first, with its host's health. */
+const last = (
+  hosts: ReadonlySet<string>,
+  endpoints: readonly CatalogEndpoint[],
+): readonly CatalogEndpoint[] =>
+  hosts.size > 0 && endpoints.some(({ host }) => hosts.has(host))
+    ? endpoints.toSorted((a, b) => Number(hosts.has(a.host)) - Number(hosts.has(b.host)))
+    : endpoints;
 
 /** Leaves room for the service's host and the unit's own fields. */
 const ENDPOINTS_BYTES_MAX = UNIT_BYTES_MAX - 1_024;

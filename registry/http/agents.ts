@@ -1,4 +1,5 @@
 // What hosts ask over HTTPS: to join, once, with a token; and certificates, again and again, with the identity they got.
+import { setTimeout } from "node:timers/promises";
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import {
@@ -130,7 +131,7 @@ export function agentRoutes(deps: AgentRoutesDeps) {
       if (!host.ok) return refuse(c, 401, "not_a_host", host.error, NEW_TOKEN);
       const { name, addresses } = host.value;
       const { remoteAddress } = c.env;
-      if (hub.seats.isCopy({ host: name, remoteAddress }))
+      if (await provesACopy(deps, host.value, remoteAddress))
         return refuse(c, 403, "machine_is_a_copy", A_COPY, JOIN_ANEW);
       const body = await readHostsBody(c, deps, addressesBody);
       if (!body.ok) return body.error;
@@ -156,7 +157,7 @@ export function agentRoutes(deps: AgentRoutesDeps) {
       if (!host.ok) return refuse(c, 401, "not_a_host", host.error, NEW_TOKEN);
       const { name, ready: before = [] } = host.value;
       const { remoteAddress } = c.env;
-      if (hub.seats.isCopy({ host: name, remoteAddress }))
+      if (await provesACopy(deps, host.value, remoteAddress))
         return refuse(c, 403, "machine_is_a_copy", A_COPY, JOIN_ANEW);
       const body = await readHostsBody(c, deps, readinessBody);
       if (!body.ok) return body.error;
@@ -170,6 +171,23 @@ export function agentRoutes(deps: AgentRoutesDeps) {
       if (waitMs > 0) return tooSoon(c, waitMs, `apps of ${name} keep coming and going`);
       return unlessLost(c, await mesh.report(name, readyWith(name, ready)), { ready });
     });
+}
+
+/** A copied machine opens its session within this time after its first report. */
+const COPY_SHOWS_MS = 3_000;
+
+/** A copy can report before its session exposes it. So a report waits if it comes from another address than the host's and its session's. */
+async function provesACopy(
+  { hub }: AgentRoutesDeps,
+  { name, addresses }: HostRecord,
+  remoteAddress: string | undefined,
+): Promise<boolean> {
+  const who = { host: name, remoteAddress };
+  if (hub.seats.isCopy(who)) return true;
+  const isKnown = addresses.includes(remoteAddress ?? "");
+  if (isKnown || hub.seats.servesElsewhere(who) === undefined) return false;
+  await setTimeout(COPY_SHOWS_MS);
+  return hub.seats.isCopy(who);
 }
 
 async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): Promise<Response> {
