@@ -1,13 +1,14 @@
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
 import { VirtualClock } from "../../test/support/virtual-clock.ts";
 import { SILENT_LOG } from "../base/log.ts";
 import { SharedSlots } from "../base/slots.ts";
 import { renderPrometheus } from "../observe/prometheus.ts";
 import { type SeriesAnnouncement, SeriesTable } from "../observe/series.ts";
+import * as threadTime from "../os/thread-time.ts";
 import type { Endpoint } from "../policy/clusters.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import { PIECE_ITEMS_MAX, SnapshotAssembly } from "../policy/snapshot-pieces.ts";
-import type { DataThreadsDeps } from "./data-thread.ts";
+import type { DataThreadsDeps, Growth } from "./data-thread.ts";
 import { DataThreads } from "./data-threads.ts";
 import { DEATHS_WINDOW_MS } from "./death-rate.ts";
 import type { ThreadConfig, ThreadEvents, ThreadHandle, ToThread } from "./thread-messages.ts";
@@ -125,7 +126,7 @@ class FakeThread implements ThreadHandle {
 
 const NO_NAMES: DataThreadsDeps["names"] = { used() {}, hear() {}, told: [], wanted: [] };
 
-function start(count: number, names = NO_NAMES) {
+function start(count: number, names = NO_NAMES, growth?: Growth) {
   const spawned: FakeThread[] = [];
   const served: number[] = [];
   const unable: string[] = [];
@@ -154,7 +155,10 @@ function start(count: number, names = NO_NAMES) {
     onServing: (_epoch, version) => served.push(version),
     onUnable: (error) => unable.push(error.message),
   });
-  threads.start(Array.from({ length: count }, (_, index) => config(index)));
+  threads.start(
+    Array.from({ length: count }, (_, index) => config(index)),
+    growth,
+  );
   const thread = (index: number): FakeThread => {
     const found = spawned[index];
     if (found === undefined) throw new Error(`no thread ${index} was started`);
@@ -397,6 +401,32 @@ test("draining is over when every thread says so or is dead, and who dies then i
   thread(2).events.onMessage({ type: "drained", belongings: NOTHING });
   await over;
   expect(spawned).toHaveLength(3);
+});
+
+test.each([
+  ["serves", 2],
+  ["drains", 1],
+  ["drains while an upgrade fails", 1],
+])("a saturated agent that %s has %d thread(s)", (state, count) => {
+  const growth = { most: 2, quietMs: 10_000, configOf: config };
+  using _saturated = spyOn(threadTime, "threadTimeMs").mockImplementation(() => clock.nowMs());
+  const { threads, spawned, clock, thread } = start(1, NO_NAMES, growth);
+  thread(0).events.onMessage({
+    type: "started",
+    tid: 1,
+    descriptors: { epoll: 3, ring: undefined },
+    belongings: NOTHING,
+    series: new SharedArrayBuffer(8),
+  });
+  threads.setSnapshot(snapshot(1));
+  thread(0).takeAll();
+  if (state !== "serves") void threads.drain();
+  if (state.endsWith("fails")) threads.resume();
+  for (let i = 0; i < 20; i++) {
+    for (const one of spawned) one.turn();
+    clock.pass(250);
+  }
+  expect(spawned).toHaveLength(count);
 });
 
 test("a thread that has nothing left to do ends, is not replaced, and is no death", () => {

@@ -363,6 +363,8 @@ export class DataThreads {
   /** No more connections are accepted, idle ones end, others with what is under way. Resolves when none is open, at the latest
    *  drainTimeoutMs (and a moment for the cut itself) later, unless a thread stalls. */
   drain(how: { readonly sparesMovable?: true } = {}): Promise<void> {
+    // A later thread would never drain, and a restart would wait for it instead of storing relays.
+    void this.#growth?.hold();
     return new Promise((resolve) => {
       this.#whenDrained = resolve;
       for (const thread of this.#threads) thread.handle.send({ type: "drain", ...how });
@@ -383,7 +385,7 @@ export class DataThreads {
   }
   /** There is no successor after all. */
   resume(): void {
-    this.#growth?.goOn();
+    if (this.#whenDrained === undefined) this.#growth?.goOn();
   }
   /** Where local programs' connections were going before the redirect. One question at a time. */
   async redirectedCalls(): Promise<ToldCalls> {
