@@ -148,8 +148,9 @@ function suite(backend: Backend): void {
 
   test("an endpoint comes and goes as one element of both tables", async () => {
     const more = planned(backend, { endpoints: [...plan.endpoints, [PEER.ip, OTHER_PORT]] });
-    const changed = { ok: true, value: { hasChanged: true } } as const;
-    expect(await applyGuarded(more, plan, lab.guard, lab.runner)).toEqual(changed);
+    const grown = (ip: number) =>
+      ({ ok: true, value: { hasChanged: true, growth: { ip, ip6: 0 } } }) as const;
+    expect(await applyGuarded(more, plan, lab.guard, lab.runner)).toEqual(grown(1));
     const isAsPlanned = async () => {
       const status = await guardedStatus(more, lab.runner);
       return status.ok && status.value.length === 0;
@@ -159,7 +160,7 @@ function suite(backend: Backend): void {
     await expectRefused(stranger, PEER.ip, OTHER_PORT);
     await apply();
     await applyGuarded(more, undefined, lab.guard, lab.runner);
-    expect(await applyGuarded(plan, more, lab.guard, lab.runner)).toEqual(changed);
+    expect(await applyGuarded(plan, more, lab.guard, lab.runner)).toEqual(grown(-1));
     expect(await dial(stranger, PEER.ip, OTHER_PORT)).toEqual({ connected: 1 });
     expect(await guardedStatus(plan, lab.runner)).toEqual({ ok: true, value: [] });
   });
