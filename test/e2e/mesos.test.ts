@@ -235,7 +235,8 @@ suite("Mesos tasks", () => {
     // The caller's agent may still list the task that the last test killed.
     await untilText("called by front", () => callFrom("front.1", "api"));
     // The server accepts the hosts' reports under these names.
-    const edges = () => mesh.meshctl("edges", "--workloads");
+    // The command exits with 1 for a minute after the refusals of earlier tests.
+    const edges = async () => (await mesh.operate("edges", "--workloads")).stdout;
     await untilText(
       "true",
       async () => `${/^\S*front\S* +\S*api\b/m.test(await edges())} ${await edges()}`,
