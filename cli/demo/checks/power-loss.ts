@@ -1,8 +1,10 @@
 // Step 6: one of two hosts that serve ratings dies. Three ways: its power is gone (cable out, then every process killed), its agent
 // is frozen, its packets get out no more. Each time every other agent finds out by gossip, and nobody who asks notices.
+
 import type { MembersAnswer } from "../../../agent/api/gossip.ts";
 import { agentMembers } from "../agents.ts";
 import { addressOf, HOSTS, HTTP_PORT, hostNamed, hostOf, ROUTER, UID } from "../layout.ts";
+import { until } from "../until.ts";
 import {
   type CheckContext,
   holds,
@@ -14,6 +16,7 @@ import {
   within,
 } from "./step.ts";
 import { underLoad } from "./under-load.ts";
+import { RECONNECTS_WITHIN_MS } from "./without-server.ts";
 
 /** Serves ratings as stock does, and one of three versions of reviews. */
 const VICTIM = hostNamed("south");
@@ -55,6 +58,10 @@ export const powerLoss: Step = {
       `frozen agent found after ${await frozen(context)} ms`,
       `one-way cut after ${await cutOneWay(context)} ms`,
     ];
+    // The cut can end the victim's session with the server too, which returns later than its gossip.
+    await until("every agent is current", RECONNECTS_WITHIN_MS, () =>
+      context.demo.operator.areAllCurrent(),
+    );
     return figures.join("; ");
   },
 };

@@ -20,7 +20,7 @@ import { Watch } from "./watch.ts";
 const TIMES = 20;
 const RESTART_MS = 500;
 /** The longest back-off of an agent that looks for its server, and a connection. */
-const RECONNECTS_WITHIN_MS = 15_000;
+export const RECONNECTS_WITHIN_MS = 15_000;
 const REVIEWS = { host: "reviews", port: HTTP_PORT };
 const PATH = "/reviews/0";
 const web = hostOf("productpage");
