@@ -58,7 +58,7 @@ export const powerLoss: Step = {
       `frozen agent found after ${await frozen(context)} ms`,
       `one-way cut after ${await cutOneWay(context)} ms`,
     ];
-    // The cut can end the victim's session with the server too, which returns later than its gossip.
+    // The cut can delay the victim's session with the server, which then recovers later than its gossip.
     await until("every agent is current", RECONNECTS_WITHIN_MS, () =>
       context.demo.operator.areAllCurrent(),
     );
