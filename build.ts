@@ -37,6 +37,7 @@ function bundle(...words: readonly string[]): void {
     ...words,
     "cli/main.ts",
     "agent/thread/worker.ts",
+    "agent/thread/compiler.ts",
   ];
   const { success } = Bun.spawnSync(command, { stdout: "inherit", stderr: "inherit" });
   if (!success) throw new Error("build failed: see the messages above");

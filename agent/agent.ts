@@ -42,7 +42,7 @@ import { readHostResolvers } from "./os/host-resolvers.ts";
 import { ownersOfHost } from "./os/host-users.ts";
 import { closeLeftBehind, type LeftBehind } from "./os/left-behind.ts";
 import { endListeners, storedName, threadOf } from "./os/listener-names.ts";
-import { MemoryTidy, offerToOomKiller, shrinkHeap } from "./os/memory.ts";
+import { collectGarbage, MemoryTidy, offerToOomKiller, shrinkHeap } from "./os/memory.ts";
 import { NetworkNamespaces } from "./os/network-namespaces.ts";
 import { type KeptDescriptor, managerWords, Notifier, type ServiceManager } from "./os/notify.ts";
 import { hostRunner } from "./os/redirect/runner.ts";
@@ -147,12 +147,11 @@ export class Agent {
     this.#threadCount = new ThreadCount(options.stateDir, this.#log);
     this.#tidy = new MemoryTidy({
       timers: this.#timers,
-      collectGarbage: shrinkHeap,
+      ...{ shrinkHeap, collectGarbage, filePagesKib },
       dropCleanPages: () => {
         this.#pages ??= new FilePages();
         this.#pages.drop();
       },
-      filePagesKib,
     });
     this.#hostNames = new HostNamesWatch(options.dns && options.redirect !== "none", {
       ...this.#deps,

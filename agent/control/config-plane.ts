@@ -19,7 +19,13 @@ import {
   type Sources,
 } from "./snapshot-store.ts";
 import { changeBetween, KeptManifest } from "./unit-list.ts";
-import { compileVersion, PACKED_FROM_SERVICES, type VersionChange } from "./version-compiler.ts";
+import {
+  ABANDONED,
+  type ApartCompiler,
+  compileVersion,
+  PACKED_FROM_SERVICES,
+  type VersionChange,
+} from "./version-compiler.ts";
 import { portsOf, type RunningVersion, unitsIn, VersionWriter } from "./version-writer.ts";
 
 export interface Position {
@@ -45,6 +51,8 @@ export interface ConfigPlaneDeps {
   readonly store: SnapshotStore;
   /** The compiler; see loadCompiler for the one that costs nothing until it is needed. */
   compile(input: CompileInput): Promise<Compiled> | Compiled;
+  /** For whole compiles of large versions. */
+  readonly apart?: ApartCompiler | undefined;
   /** This host's own addresses, asked at each compilation. */
   hostAddresses(): readonly string[];
   /** Zeroes slots that change hands, before the snapshot that uses them goes live. */
@@ -177,12 +185,11 @@ export class ConfigPlane {
     if (sources === undefined) return;
     const manifest = JSON.parse(sources.manifest.payload) as Manifest;
     if (manifest.host !== this.#config.host || isLower(manifest, this.position)) return;
-    const kept = new KeptManifest(sources.manifest, manifest);
     const byHash = new Map(sources.units.map((unit) => [unit.hash, unit]));
-    if (this.#resume(kept, byHash)) return;
+    if (this.#resume(sources.manifest, manifest, byHash)) return;
     const change = this.#changeTo(manifest, (hash) => byHash.get(hash));
     const accepted = change.ok ? await this.#run(change.value, sources.manifest) : change;
-    if (!accepted.ok) {
+    if (!accepted.ok && !isAbandoned(accepted.error)) {
       this.#deps.log.error("the stored version does not compile; waiting for the server", {
         version: manifest.version,
         reasons: reasonsOf(accepted.error),
@@ -191,11 +198,12 @@ export class ConfigPlane {
   }
 
   /** True: the snapshot from disk was made of these sources, so it is the running version. */
-  #resume(manifest: KeptManifest, units: ReadonlyMap<string, Unit>): boolean {
+  #resume(signed: SignedManifest, parsed: Manifest, units: ReadonlyMap<string, Unit>): boolean {
     const { manifestHash, packed } = this.#booted ?? {};
     const snapshot = this.#snapshot;
     this.#booted = undefined;
-    if (snapshot === undefined || manifestHash !== hashOfManifest(manifest.signed)) return false;
+    if (snapshot === undefined || manifestHash !== hashOfManifest(signed)) return false;
+    const manifest = new KeptManifest(signed, parsed);
     const core = packed?.core.map((hash) => [hash, units.get(hash) as Unit] as const);
     const held: HeldUnits = { core: core ? new Map(core) : units, parts: packed?.parts };
     this.#slots.forget(
@@ -294,6 +302,8 @@ export class ConfigPlane {
 
   /** Resolves when nothing is left to write, and the files are complete for an older agent too. */
   settled(): Promise<void> {
+    // Its version would go live, and to the disk, after a successor has read the files.
+    this.#deps.apart?.abandon();
     return this.#writer.complete();
   }
 
@@ -301,16 +311,15 @@ export class ConfigPlane {
   async #compile(change: VersionChange, signed: SignedManifest) {
     const compiled = await compileVersion(change, {
       compile: (input) => this.#deps.compile(input),
+      apart: this.#deps.apart,
       host: { name: this.#config.host, addresses: this.#deps.hostAddresses() },
       ...{ slots: this.#slots, ports: this.#ports },
       packsFromServices: this.#config.packsFromServices ?? PACKED_FROM_SERVICES,
     });
     if (!compiled.ok) return err<VersionRefusal>({ is: "refused", reasons: compiled.error });
-    const { snapshot, held, ...drafts } = compiled.value;
-    const packed = new Set(drafts.packedSlots);
-    const slots = [...drafts.slots.numbers.taken].filter(([key]) => !packed.has(key));
+    const { snapshot, held, slots, ports } = compiled.value;
     const manifest = new KeptManifest(signed, change.manifest);
-    return ok({ ...drafts, version: { manifest, held, snapshot, slots } });
+    return ok({ slots, ports, version: { manifest, held, snapshot, slots: slots.entries } });
   }
 
   async #run(
@@ -322,10 +331,9 @@ export class ConfigPlane {
     const position = { epoch: manifest.epoch, version: manifest.version };
     const built = await this.#compile(change, signed);
     if (!built.ok) return built;
-    const { version, slots, ports, packedSlots } = built.value;
+    const { version, slots, ports } = built.value;
     const { snapshot } = version;
     this.#deps.clearSlots(this.#slots.adopt(slots));
-    this.#slots.forget(packedSlots);
     this.#ports.adopt(ports);
     const hasNewPorts = portsOf(snapshot) !== portsOf(this.#snapshot);
     this.#snapshot = snapshot;
@@ -356,6 +364,9 @@ export class ConfigPlane {
 
 export const isLower = (a: Position, than: Position): boolean =>
   a.epoch < than.epoch || (a.epoch === than.epoch && a.version < than.version);
+
+/** True: nothing is wrong with the version. */
+export const isAbandoned = (refusal: VersionRefusal): boolean => reasonsOf(refusal) === ABANDONED;
 
 export const reasonsOf = (refusal: VersionRefusal): readonly string[] =>
   refusal.is === "refused"

@@ -6,11 +6,13 @@ import type { Log } from "../base/log.ts";
 import type { Result } from "../base/result.ts";
 import type { Slots } from "../base/slots.ts";
 import type { TableView } from "../observe/prometheus.ts";
+import { startCompilerThread } from "../os/thread.ts";
 import type { TrustBundle } from "../pki/trust-bundle.ts";
 import { ANNOUNCED } from "../policy/closed/enforced-fields.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import { AGENT_BUILD } from "./agent-options.ts";
 import { PkiCertificateMaker } from "./certificate-maker.ts";
+import { CompilerThreads } from "./compiler-threads.ts";
 import { ConfigPlane, loadCompiler, type StepGate } from "./config-plane.ts";
 import { EdgeReporter } from "./edge-reporter.ts";
 import { GivenCredentials } from "./given-credentials.ts";
@@ -242,6 +244,7 @@ function makePlane(
       ...deps,
       store: new DiskSnapshotStore({ stateDir, build: AGENT_BUILD }, deps),
       compile: loadCompiler,
+      apart: new CompilerThreads({ log: deps.log, start: startCompilerThread }),
     },
   );
 }

@@ -46,7 +46,7 @@ export function packVersion(input: PackInput): PackedVersion | undefined {
   const split = groups && splitServices(snapshot, groups.ofServices, viewers);
   if (groups === undefined || split === undefined) return undefined;
   const firstId = before?.held.nextId ?? 0;
-  const keyOfSlot = new Map([...input.slots.numbers.taken].map(([key, slot]) => [slot, key]));
+  const keyOfSlot = new Map([...input.slots.taken].map(([key, slot]) => [slot, key]));
   const made = [...groups.parts].map(([name, sources], at) => {
     const part = split.parts.get(name) ?? NO_SERVICES;
     const slots = slotsOf(part).map((slot) => [keyOfSlot.get(slot) ?? "", slot] as const);

@@ -17,6 +17,8 @@ function world() {
     legacy: undefined as number | undefined,
     routes: 2,
     elements: 1,
+    /** Elements that the kernel walked through to count them. */
+    walked: 0,
     forgotten: 0,
     /** Undefined: it changes with `uses`. */
     generation: undefined as number | undefined,
@@ -28,6 +30,10 @@ function world() {
   };
   const note = (text: string, fields: object = {}): void =>
     void told.push([text, ...Object.values(fields)].join(" "));
+  const countElements = (): number => {
+    kernel.walked += kernel.elements;
+    return kernel.elements;
+  };
   const clock = new VirtualClock();
   const watch: RedirectWatch = new RedirectWatch({
     kernel: {
@@ -40,12 +46,12 @@ function world() {
         return `${table} ${name}` === "nat IRONMESH_IN" ? kernel.uses : undefined;
       },
       generation: () => kernel.generation ?? kernel.uses ?? 0,
-      fingerprint: () => () =>
-        Number(
-          Bun.hash.crc32(`${[kernel.generation ?? kernel.uses, kernel.refused, kernel.forgotten]}`),
-        ),
+      fingerprint: (_, ipsets) => () => {
+        const counts = [kernel.generation ?? kernel.uses, kernel.refused, kernel.forgotten];
+        return Bun.hash.crc32(`${[...counts, ...ipsets.map(countElements)]}`);
+      },
       resetQuota: () => {},
-      elementsOfIpset: () => kernel.elements,
+      elementsOfIpset: countElements,
       legacyEntries: () => kernel.legacy,
       routes: () => [kernel.routes],
     },
@@ -106,6 +112,18 @@ test("routes whose removal the kernel did not report are restored within five se
     kernel.routes = 1;
     expect(await seconds(5)).toContain("repaired");
   }
+});
+
+test("a large ipset costs no more at rest than a small one, and its loss is still found", async () => {
+  const { kernel, seconds, watch } = world();
+  kernel.elements = 5_000;
+  watch.begin(plan, undefined);
+  await seconds(2);
+  kernel.walked = 0;
+  expect(await seconds(40)).toEqual([]);
+  expect(kernel.walked).toBe(40 * 500);
+  kernel.elements = 0;
+  expect((await seconds(10))[0]).toContain("another program changed the redirect rules");
 });
 
 test("a change that the kernel reports is repaired at once, and the agent is not ready meanwhile", async () => {

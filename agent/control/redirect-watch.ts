@@ -47,6 +47,9 @@ const LOOK_EVERY_MS = 1_000;
 const ROUTES_EVERY_LOOKS = 5;
 /** Chains are read whenever the kernel counted a transaction, and in one of so many looks anyway. */
 const READ_EVERY_LOOKS = 60;
+/** The kernel counts an ipset's elements by walking through them. So larger sets are counted less often, at this many elements a look.
+ *  A caller that a lost element concerns is refused by the guard, which causes a look at once. */
+const ELEMENTS_PER_LOOK = 500;
 /** After a repair: a program that reloads a firewall may not be through with it. */
 const LOOK_AGAIN_MS = 250;
 /** Another program may hold iptables' lock for a while. */
@@ -79,6 +82,8 @@ export class RedirectWatch {
   #timer: Timer | undefined;
   #places: readonly NftPlace[] = [];
   #ipsets: readonly string[] = [];
+  /** 1: the fingerprint covers the ipsets. */
+  #ipsetsEveryLooks = 1;
   #known: Reading = new Map();
   /** Of the kernel's tables, when they were read last. */
   #generation: number | undefined;
@@ -136,11 +141,10 @@ export class RedirectWatch {
     this.#places = placesOf(plan);
     this.#ipsets =
       plan.backend === "nft" ? [] : plan.families.map((family) => setName("endpoints", family));
-    this.#fingerprint = this.#deps.kernel.fingerprint([FORGOTTEN, ...this.#counters], this.#ipsets);
-    this.#lastFingerprint = undefined;
     this.#generation = this.#deps.kernel.generation();
     const counts = this.#count();
     this.#known = this.#read(counts);
+    this.#makeFingerprint();
     this.#knownLegacy = this.#readLegacy();
     this.#isLegacy = /\d/.test(this.#knownLegacy);
     // A change since stop() may not have been compared.
@@ -148,6 +152,17 @@ export class RedirectWatch {
     this.#hadGuard = counts.refused[0] !== undefined;
     this.#isStopped = false;
     this.#lookSoon(this.#isUnsure ? LOOK_AGAIN_MS : LOOK_EVERY_MS);
+  }
+
+  #makeFingerprint(): void {
+    const elements = this.#ipsets.reduce(
+      (sum, name) => sum + (Number(this.#known.get(name)) || 0),
+      0,
+    );
+    this.#ipsetsEveryLooks = Math.max(1, Math.ceil(elements / ELEMENTS_PER_LOOK));
+    const ipsets = this.#ipsetsEveryLooks === 1 ? this.#ipsets : [];
+    this.#fingerprint = this.#deps.kernel.fingerprint([FORGOTTEN, ...this.#counters], ipsets);
+    this.#lastFingerprint = undefined;
   }
 
   /** Instead of begin(), after a change of endpoints alone. That change compared nothing, so a comparison that was due stays due. */
@@ -232,6 +247,9 @@ export class RedirectWatch {
     this.#looksSinceRead++;
     if (this.#looksSinceRead % ROUTES_EVERY_LOOKS === 0 && !this.#hasKnownRoutes())
       this.#looksSinceRead = READ_EVERY_LOOKS;
+    const every = this.#ipsetsEveryLooks;
+    if (every > 1 && this.#looksSinceRead % every === 0 && !this.#hasKnownIpsets())
+      this.#looksSinceRead = READ_EVERY_LOOKS;
     if (!isSame || this.#looksSinceRead >= READ_EVERY_LOOKS || this.#hasWork()) {
       void this.#look();
       return;
@@ -242,6 +260,13 @@ export class RedirectWatch {
 
   #hasKnownRoutes(): boolean {
     return this.#deps.kernel.routes().join() === this.#known.get("routes");
+  }
+
+  #hasKnownIpsets(): boolean {
+    const { kernel } = this.#deps;
+    return this.#ipsets.every(
+      (name) => `${kernel.elementsOfIpset(name) ?? "-"}` === this.#known.get(name),
+    );
   }
 
   /** True for all that the fingerprint does not cover. */

@@ -27,7 +27,7 @@ import { SPEAKS_UPGRADES, type UpgradeOrder, type UpgradeReport } from "../api/u
 import { type Clock, type Random, SLACK_MS, type Timer, type Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import { ok, type Result } from "../base/result.ts";
-import { type ConfigPlane, reasonsOf } from "./config-plane.ts";
+import { type ConfigPlane, isAbandoned, reasonsOf } from "./config-plane.ts";
 import {
   ARRIVED_BYTES_MAX,
   type ArrivedVersion,
@@ -363,6 +363,7 @@ export class ServerSession {
       this.#say(attempt, { type: "ack", epoch, version });
       return;
     }
+    if (isAbandoned(accepted.error)) return;
     const reasons = reasonsOf(accepted.error)
       .slice(0, NACK_REASONS_MAX)
       .map((reason) => reason.slice(0, NACK_REASON_CHARS_MAX));

@@ -39,19 +39,43 @@ export const listOf = (before: readonly string[], pieces: readonly ListPiece[]):
     ),
   );
 
-/** A manifest as its text. The parsed form has a string for each unit, so it is kept only until the next garbage collection. */
+/** Longer lists are kept as bytes, which need half of the memory of their text. */
+const TEXT_UNITS_MAX = 1_000;
+const HASH_BYTES = 32;
+
+/** The parsed form of a manifest has a string for each unit, so it is kept only until the next garbage collection. */
 export class KeptManifest {
-  readonly signed: SignedManifest;
+  readonly #kept:
+    | SignedManifest
+    | { readonly head: Omit<Manifest, "units">; readonly hashes: Buffer };
   #parsed: WeakRef<Manifest>;
 
   constructor(signed: SignedManifest, parsed: Manifest) {
-    this.signed = signed;
+    const { units, ...head } = parsed;
+    this.#kept =
+      units.length > TEXT_UNITS_MAX ? { head, hashes: Buffer.from(units.join(""), "hex") } : signed;
     this.#parsed = new WeakRef(parsed);
   }
 
+  /** A long one has lost its signature. Nobody needs it, because a stored version is not verified again. */
+  get signed(): SignedManifest {
+    if ("payload" in this.#kept) return this.#kept;
+    const payload = JSON.stringify({ ...this.#kept.head, units: this.parsed.units });
+    return { payload, signature: "", certificates: [] };
+  }
+
   get parsed(): Manifest {
-    const parsed = this.#parsed.deref() ?? (JSON.parse(this.signed.payload) as Manifest);
+    const parsed = this.#parsed.deref() ?? this.#parse();
     this.#parsed = new WeakRef(parsed);
     return parsed;
+  }
+
+  #parse(): Manifest {
+    if ("payload" in this.#kept) return JSON.parse(this.#kept.payload) as Manifest;
+    const { head, hashes } = this.#kept;
+    const units: string[] = [];
+    for (let at = 0; at < hashes.length; at += HASH_BYTES)
+      units.push(hashes.toString("hex", at, at + HASH_BYTES));
+    return { ...head, units };
   }
 }

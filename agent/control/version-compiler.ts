@@ -10,13 +10,16 @@ import type {
   UnitBody,
 } from "../api/session.ts";
 import { err, ok, type Problem, type Result } from "../base/result.ts";
-import type { PortBook, PortDraft, SlotBook, SlotDraft } from "../policy/compile/books.ts";
+import type { BookChange, BookState, PortBook, SlotBook } from "../policy/compile/books.ts";
 import type { Compiled, CompileInput } from "../policy/compile/compile.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import { type HeldUnits, openSources, partsConcerned, unitsOf } from "./held-units.ts";
 
 /** A mesh with fewer services is compiled whole at every change, and nothing of it is packed. */
 export const PACKED_FROM_SERVICES = 100;
+
+/** A whole compile of this many units takes long enough to delay gossip and names, and leaves sparse pages behind (record 87). */
+const APART_FROM_UNITS = 1_000;
 
 export interface VersionChange {
   readonly manifest: Manifest;
@@ -33,18 +36,37 @@ export interface CompilerDeps {
   readonly slots: SlotBook;
   readonly ports: PortBook;
   readonly packsFromServices: number;
+  /** Absent: this thread compiles everything. */
+  readonly apart?: ApartCompiler | undefined;
 }
 
-/** Adopt both drafts when it goes live, then let the slot book forget `packedSlots`. */
+/** A whole compile as plain data. */
+export interface CompileJob extends Pick<CompilerDeps, "host" | "packsFromServices"> {
+  readonly change: VersionChange;
+  readonly slots: BookState;
+  readonly ports: BookState;
+}
+
+/** The reasons of a compile that the agent's stop or upgrade ended. */
+export const ABANDONED: readonly string[] = ["the agent stopped during the compile"];
+
+export interface ApartCompiler {
+  /** Undefined: no thread could do it. The error is ABANDONED after abandon(). */
+  compile(job: CompileJob): Promise<Outcome | undefined>;
+  /** Ends the compile that is under way, if any. */
+  abandon(): void;
+}
+
+/** The books adopt both changes when it goes live. */
 export interface CompiledVersion {
   readonly snapshot: Snapshot;
   readonly held: HeldUnits;
-  readonly slots: SlotDraft;
-  readonly ports: PortDraft;
-  readonly packedSlots: readonly string[];
+  /** Without the slots of parts, which keep theirs. */
+  readonly slots: BookChange;
+  readonly ports: BookChange;
 }
 
-type Outcome = Result<CompiledVersion, readonly string[]>;
+export type Outcome = Result<CompiledVersion, readonly string[]>;
 
 /** The error lists the reasons of the refusal. */
 export async function compileVersion(change: VersionChange, deps: CompilerDeps): Promise<Outcome> {
@@ -52,11 +74,24 @@ export async function compileVersion(change: VersionChange, deps: CompilerDeps):
   const ids = running && partsConcerned(running.held, added, removed);
   const partial = ids && (await compileParts(change, deps, ids));
   const isPacked = partial?.ok === true && partial.value.held.parts !== undefined;
-  return isPacked ? partial : compileParts(change, deps);
+  if (isPacked) return partial;
+  // A mesh that cannot be packed is compiled whole at every change. A new thread each time would cost too much.
+  const isRare = running === undefined || running.held.parts !== undefined;
+  const isLarge = change.manifest.units.length >= APART_FROM_UNITS;
+  const outcome = isRare && isLarge ? await deps.apart?.compile(jobOf(change, deps)) : undefined;
+  return outcome ?? compileParts(change, deps);
+}
+
+function jobOf({ running, ...change }: VersionChange, deps: CompilerDeps): CompileJob {
+  const { host, packsFromServices, slots, ports } = deps;
+  return {
+    change: { ...change, running: running && { held: running.held, snapshot: running.snapshot } },
+    ...{ host, packsFromServices, slots: slots.state, ports: ports.state },
+  };
 }
 
 /** Without `ids`: all parts. With them the outcome holds only if it is packed. */
-async function compileParts(
+export async function compileParts(
   { manifest, added, running }: VersionChange,
   deps: CompilerDeps,
   ids?: ReadonlySet<number>,
@@ -85,10 +120,18 @@ async function compileParts(
   if (before !== undefined || snapshot.services.length >= deps.packsFromServices) {
     const { packVersion } = await import("./pack-version.ts"); // small meshes never need it
     const packed = packVersion({ snapshot, units, bodies, slots: drafts.slots, before });
-    if (packed !== undefined) return ok({ ...packed, ...drafts });
+    if (packed !== undefined) {
+      const { packedSlots, ...made } = packed;
+      return ok({ ...made, slots: drafts.slots.change(packedSlots), ports: drafts.ports.change() });
+    }
   }
   const core = new Map(units.map((unit) => [unit.hash, unit]));
-  return ok({ snapshot, held: { core }, ...drafts, packedSlots: [] });
+  return ok({
+    snapshot,
+    held: { core },
+    slots: drafts.slots.change(),
+    ports: drafts.ports.change(),
+  });
 }
 
 /** `strangers`: kinds of units that this version does not know. */

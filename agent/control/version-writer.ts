@@ -109,16 +109,17 @@ export class VersionWriter {
   }
 
   async #save(version: RunningVersion): Promise<OnDisk> {
-    const { manifest, held, snapshot } = version;
+    const { held, snapshot } = version;
+    const manifest = version.manifest.signed;
     const opened = openSources(held);
     const units = unitsIn(version, opened);
     const slots = [...version.slots, ...opened.flatMap((part) => part.slots)];
     const packed = held.parts && {
       packed: { parts: held.parts, core: [...held.core.keys()], coreSlots: version.slots.length },
     };
-    const base = hashOfManifest(manifest.signed);
+    const base = hashOfManifest(manifest);
     const compiled = { manifestHash: base, snapshot, slots, ...packed };
-    await this.#deps.store.save({ manifest: manifest.signed, units }, compiled);
+    await this.#deps.store.save({ manifest, units }, compiled);
     return { version, base, appended: 0, chars: 0 };
   }
 }

@@ -15,6 +15,7 @@ function world() {
   let filesKib = 0;
   const tidy = new MemoryTidy({
     timers,
+    shrinkHeap: () => done.push("shrink"),
     collectGarbage: () => done.push("collect"),
     dropCleanPages: () => done.push("drop"),
     filePagesKib: () => filesKib,
@@ -37,9 +38,9 @@ test("a while after the last change garbage is collected and pages are dropped, 
   w.timers.pass(4_000);
   expect(w.take()).toEqual([]);
   w.timers.pass(1_000);
-  expect(w.take()).toEqual(["collect", "drop"]);
+  expect(w.take()).toEqual(["shrink", "drop"]);
   w.timers.pass(60_000);
-  expect(w.take()).toEqual(["drop"]);
+  expect(w.take()).toEqual(["collect", "drop"]);
 });
 
 test("pages that pile up under load are dropped within 10 s, and not after stop()", () => {

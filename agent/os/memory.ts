@@ -102,6 +102,8 @@ const LOOK_EVERY_MS = 10_000;
 
 export interface TidyDeps {
   readonly timers: Timers;
+  shrinkHeap(): void;
+  /** Also makes the allocator return the large free blocks that it keeps. shrinkHeap() does not. */
   collectGarbage(): void;
   dropCleanPages(): void;
   filePagesKib(): number;
@@ -125,7 +127,7 @@ export class MemoryTidy {
   soon(): void {
     this.#due?.cancel();
     this.#due = this.#deps.timers.after(TIDY_AFTER_MS, () => {
-      this.#deps.collectGarbage();
+      this.#deps.shrinkHeap();
       this.#drop();
       this.#dropsAgain = true;
     });
@@ -137,6 +139,7 @@ export class MemoryTidy {
       const kib = this.#deps.filePagesKib();
       if (this.#dropsAgain) {
         this.#dropsAgain = false;
+        this.#deps.collectGarbage();
         this.#drop();
       } else if (this.#neededKib === undefined) this.#neededKib = kib;
       else if (kib > this.#neededKib + FILE_PAGES_MARGIN_KIB) this.#drop();

@@ -1,4 +1,4 @@
-// Starts agent/thread/worker.ts as a thread, from source and from inside the executable alike.
+// Starts agent/thread/worker.ts or compiler.ts as a thread, from source and from inside the executable alike.
 import { isBun } from "./runtime.ts";
 
 export interface ThreadPort<In, Out> {
@@ -10,11 +10,11 @@ export interface ThreadPort<In, Out> {
 }
 
 /** In an executable or a bundle the thread's file is an entry point of its own, found beside the bundle's root, where this file is. */
-function workerUrl(): URL {
+function workerUrl(name: "worker" | "compiler" = "worker"): URL {
   const here = import.meta.url;
   return here.endsWith(".ts")
-    ? new URL("../thread/worker.ts", here)
-    : new URL("./agent/thread/worker.js", here);
+    ? new URL(`../thread/${name}.ts`, here)
+    : new URL(`./agent/thread/${name}.js`, here);
 }
 
 /** Deno tells of no thread's end. One that threw runs no more code by then; one that was told to end while it ran has been seen to go
@@ -36,6 +36,17 @@ export function prepareThread(): void {
 export function startThread<In, Out>(events: ThreadPort<In, Out>["events"]): ThreadPort<In, Out> {
   const worker = prepared ?? new Worker(workerUrl(), { type: "module" });
   prepared = undefined;
+  return portOf(worker, events);
+}
+
+export const startCompilerThread = <In, Out>(
+  events: ThreadPort<In, Out>["events"],
+): ThreadPort<In, Out> => portOf(new Worker(workerUrl("compiler"), { type: "module" }), events);
+
+function portOf<In, Out>(
+  worker: Worker,
+  events: ThreadPort<In, Out>["events"],
+): ThreadPort<In, Out> {
   let hasEnded = false;
   let failure: string | undefined;
   const ended = (): void => {

@@ -97,7 +97,7 @@ export function trialOn(
     slots,
     ports: new PortBook().draft(),
   });
-  return { problems, slotCount: slots.numbers.taken.size * SLOTS_PER_BLOCK };
+  return { problems, slotCount: slots.taken.size * SLOTS_PER_BLOCK };
 }
 
 export const problemKey = ({ document, path, reason }: Problem): string =>

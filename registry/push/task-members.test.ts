@@ -186,7 +186,7 @@ test("an agent accepts a version that replaces most of its tasks at once", () =>
       slots: new SlotBook(0, 10_000).draft(),
     });
     expect(new Set(snapshot.workloads.map((one) => one.outboundPort)).size).toBe(90);
-    book.adopt(ports);
+    book.adopt(ports.change());
   }
 });
 

@@ -5,13 +5,15 @@ import { tmpdir } from "node:os";
 import type { Unit } from "../../agent/api/session.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
-import { ConfigPlane } from "../../agent/control/config-plane.ts";
+import { CompilerThreads } from "../../agent/control/compiler-threads.ts";
+import { ConfigPlane, isAbandoned } from "../../agent/control/config-plane.ts";
 import { endpointPairsOf } from "../../agent/control/redirect-input.ts";
 import {
   DiskSnapshotStore,
   type SnapshotStore,
   type Sources,
 } from "../../agent/control/snapshot-store.ts";
+import { startCompilerThread } from "../../agent/os/thread.ts";
 import { compile } from "../../agent/policy/compile/compile.ts";
 import { hiddenKey, type Snapshot, type SnapshotParts } from "../../agent/policy/snapshot.ts";
 import { changedPlaces, wholeSnapshot } from "../../agent/policy/snapshot-parts.ts";
@@ -37,12 +39,12 @@ class Host {
   /** Services in each compile. */
   readonly compiled: number[] = [];
 
-  constructor(packsFromServices: number, store = NO_DISK) {
+  constructor(packsFromServices: number, store = NO_DISK, apart?: CompilerThreads) {
     // So few slots that they change hands.
     const config = { host: HOST, slotFirst: 0, slotCapacity: 3_000, packsFromServices };
     this.plane = new ConfigPlane(config, {
       ...{ store, log: SILENT_LOG, hostAddresses: () => ADDRESSES.slice(0, 1) },
-      ...{ clearSlots() {}, onSnapshot() {} },
+      ...{ apart, clearSlots() {}, onSnapshot() {} },
       steps: { judge: async () => "pending", follow() {} },
       compile: (input) => {
         this.compiled.push(input.services.length);
@@ -376,4 +378,66 @@ test("every text is unpacked as it was", () => {
     for (const text of [0, 1, 2, 5, 20_000, 3, 50].map(textOf))
       expect(unpack(dictionary, packer.pack(text))).toBe(text);
   }
+});
+
+/** A version that is large enough for the compiler's thread. Its many more units make no services, so it compiles fast. */
+const largeAt = (version: number, ...more: readonly Unit[]): readonly Unit[] =>
+  unitsAt(
+    version,
+    ...Array.from({ length: 1_000 }, (_, i) =>
+      unitOf({ is: "endpoints", service: `none-${i}.default.mesh`, endpoints: [] }),
+    ),
+    ...more,
+  );
+const threads = (start = startCompilerThread) => new CompilerThreads({ start, log: SILENT_LOG });
+const policy = (kind: string, spec: object): Unit => {
+  const metadata = { name: "default", namespace: "default" };
+  const resource = { apiVersion: "security.istio.io/v1", kind, metadata, spec };
+  return unitOf({ is: "resource", resource });
+};
+
+test("another thread compiles a large version with the same result, slots and reasons", async () => {
+  const stateDir = mkdtempSync(`${root}/`);
+  const [apart, here] = [new Host(0, diskAt(stateDir), threads()), new Host(0)];
+  const versions = [
+    largeAt(1),
+    largeAt(2),
+    largeAt(3).filter(({ body }) => !body.startsWith(`{"is":"mesh"`)),
+    largeAt(4, policy("PeerAuthentication", { mtls: { mode: "STRICT" } })),
+  ];
+  const verdicts: boolean[] = [];
+  for (const [at, units] of versions.entries()) {
+    const outcome = await here.accept(at + 1, units);
+    verdicts.push(outcome.ok);
+    expect(await apart.accept(at + 1, units)).toEqual(outcome);
+    expect(wholeSnapshot(apart.snapshot)).toEqual(wholeSnapshot(here.snapshot));
+  }
+  expect(verdicts).toEqual([true, true, false, true]);
+  expect(apart.compiled).toEqual([apart.snapshot.services.length + 1]); // only the second version
+  await apart.plane.settled();
+  const booted = await new Host(0, diskAt(stateDir)).boot();
+  Bun.gc(true); // the parsed manifest is held weakly
+  expect([booted.compiled, booted.plane.unitHashes]).toEqual([[], here.plane.unitHashes]);
+});
+
+test("an agent that cannot start a thread compiles in its own", async () => {
+  const start = (): never => {
+    throw new Error("no thread left");
+  };
+  const host = new Host(0, NO_DISK, threads(start));
+  expect((await host.accept(1, largeAt(1))).ok).toBe(true);
+  expect(host.compiled).toEqual([NAMES.length]);
+});
+
+test("a version whose compile is under way at a stop never goes live", async () => {
+  const start: typeof startCompilerThread = (events) => {
+    queueMicrotask(() => void host.plane.settled());
+    return startCompilerThread(events);
+  };
+  const host: Host = new Host(0, NO_DISK, threads(start));
+  const outcome = await host.accept(1, largeAt(1));
+  expect([!outcome.ok && isAbandoned(outcome.error), host.plane.snapshot]).toEqual([
+    true,
+    undefined,
+  ]);
 });

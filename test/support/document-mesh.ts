@@ -71,7 +71,7 @@ export function compileDocuments(
       ports: new PortBook().draft(),
     }),
   );
-  slots.adopt(draft);
+  slots.adopt(draft.change());
   if (client === undefined || server === undefined) throw new Error("two hosts are compiled");
   const problems = [...read.problems, ...client.problems];
   return { client: client.snapshot, server: server.snapshot, problems };

@@ -6,7 +6,7 @@ test("an owner keeps its slots from one adopted draft to the next", () => {
   const first = book.draft();
   const before = [first.take("a"), first.take("b")];
   expect(first.take("a")).toBe(before[0] ?? -1);
-  expect(book.adopt(first)).toEqual([]);
+  expect(book.adopt(first.change())).toEqual([]);
   const second = book.draft();
   expect([second.take("b"), second.take("c"), second.take("a")]).toEqual([
     before[1],
@@ -17,22 +17,22 @@ test("an owner keeps its slots from one adopted draft to the next", () => {
 
 test("a draft that is thrown away changes nothing", () => {
   const book = new SlotBook(0, 1000);
-  book.adopt(withKeys(book, "a"));
+  book.adopt(withKeys(book, "a").change());
   book.draft().take("thrown away");
   expect(book.draft().take("b")).toBe(SLOTS_PER_BLOCK);
 });
 
 test("blocks change hands only when no fresh one is left, longest given up first, and are told to be cleared", () => {
   const book = new SlotBook(0, 3 * SLOTS_PER_BLOCK);
-  book.adopt(withKeys(book, "a", "b"));
-  book.adopt(withKeys(book, "b"));
-  book.adopt(withKeys(book, "b", "fresh"));
-  book.adopt(withKeys(book, "fresh"));
+  book.adopt(withKeys(book, "a", "b").change());
+  book.adopt(withKeys(book, "b").change());
+  book.adopt(withKeys(book, "b", "fresh").change());
+  book.adopt(withKeys(book, "fresh").change());
   const draft = book.draft();
   expect([draft.take("fresh"), draft.take("next"), draft.take("last"), draft.take("none")]).toEqual(
     [10, 0, 5, undefined],
   );
-  expect(book.adopt(draft)).toEqual([0, 1, 2, 3, 4, 5, 6, 7, 8, 9]);
+  expect(book.adopt(draft.change())).toEqual([0, 1, 2, 3, 4, 5, 6, 7, 8, 9]);
 });
 
 test("workloads keep their port over a restart, and 99 is all there are", () => {

@@ -8,6 +8,27 @@ export const SLOTS_PER_BLOCK = 5;
 export const OUTBOUND_PORT_FIRST = 15101;
 export const OUTBOUND_PORT_LAST = 15199;
 
+type Entry = readonly [key: string, number: number];
+
+/** A book as plain data, for another thread. */
+export interface BookState {
+  readonly first: number;
+  readonly last: number;
+  readonly entries: readonly Entry[];
+  readonly free: readonly number[];
+  readonly next: number;
+}
+
+/** What a draft changes in its book, as plain data. */
+export interface BookChange {
+  /** All entries that the book keeps from now on. */
+  readonly entries: readonly Entry[];
+  /** Numbers that had another owner before. */
+  readonly reused: readonly number[];
+  readonly freed: readonly number[];
+  readonly next: number;
+}
+
 /** One attempt to number things. Throwing it away changes nothing. */
 export class SlotDraft {
   readonly #numbers: NumberDraft;
@@ -20,8 +41,13 @@ export class SlotDraft {
     return this.#numbers.take(key);
   }
 
-  get numbers(): NumberDraft {
-    return this.#numbers;
+  get taken(): ReadonlyMap<string, number> {
+    return this.#numbers.taken;
+  }
+
+  /** `forgotten`: keys whose entries the caller keeps from now on. Their slots stay in use. */
+  change(forgotten: readonly string[] = []): BookChange {
+    return this.#numbers.change(new Set(forgotten));
   }
 }
 
@@ -38,12 +64,22 @@ export class SlotBook {
     this.#book.remember(known);
   }
 
+  static of(state: BookState): SlotBook {
+    const book = new SlotBook(state.first, state.last + SLOTS_PER_BLOCK);
+    book.#book.restore(state);
+    return book;
+  }
+
+  get state(): BookState {
+    return this.#book.state;
+  }
+
   /** Key and first slot of every block in use: written beside the snapshot, so that both survive a restart together. */
   get entries(): readonly (readonly [key: string, slot: number])[] {
     return this.#book.entries;
   }
 
-  /** `forgotten`: entries that forget() dropped, and that count for this draft again. It frees those that it does not take. */
+  /** `forgotten`: entries that the book has forgotten, and that count for this draft again. It frees those that it does not take. */
   draft(forgotten: readonly (readonly [key: string, slot: number])[] = []): SlotDraft {
     return new SlotDraft(this.#book.draft(forgotten));
   }
@@ -54,10 +90,11 @@ export class SlotBook {
   }
 
   /** The draft's snapshot goes live. Returns slots that change hands: write 0 to each before the swap. */
-  adopt(draft: SlotDraft): readonly number[] {
-    return this.#book
-      .adopt(draft.numbers)
-      .flatMap((first) => Array.from({ length: SLOTS_PER_BLOCK }, (_, i) => first + i));
+  adopt(change: BookChange): readonly number[] {
+    this.#book.adopt(change);
+    return change.reused.flatMap((first) =>
+      Array.from({ length: SLOTS_PER_BLOCK }, (_, i) => first + i),
+    );
   }
 }
 
@@ -77,8 +114,8 @@ export class PortDraft {
     return this.#numbers.take(workload);
   }
 
-  get numbers(): NumberDraft {
-    return this.#numbers;
+  change(): BookChange {
+    return this.#numbers.change(new Set());
   }
 }
 
@@ -90,12 +127,22 @@ export class PortBook {
     this.#book.remember(known);
   }
 
+  static of(state: BookState): PortBook {
+    const book = new PortBook();
+    book.#book.restore(state);
+    return book;
+  }
+
+  get state(): BookState {
+    return this.#book.state;
+  }
+
   draft(): PortDraft {
     return new PortDraft(this.#book.draft());
   }
 
-  adopt(draft: PortDraft): void {
-    this.#book.adopt(draft.numbers);
+  adopt(change: BookChange): void {
+    this.#book.adopt(change);
   }
 }
 
@@ -138,6 +185,17 @@ class NumberBook {
     return [...this.#byKey];
   }
 
+  get state(): BookState {
+    const { entries } = this;
+    return { first: this.#first, last: this.#last, entries, free: this.#free, next: this.#next };
+  }
+
+  restore({ entries, free, next }: BookState): void {
+    this.#byKey = new Map(entries);
+    this.#free = [...free];
+    this.#next = next;
+  }
+
   #isOurs(number: number): boolean {
     const steps = (number - this.#first) / this.#step;
     return Number.isInteger(steps) && steps >= 0 && number <= this.#last;
@@ -158,17 +216,12 @@ class NumberBook {
     });
   }
 
-  /** Returns the numbers that had another owner before. */
-  adopt(draft: NumberDraft): number[] {
-    const kept = draft.taken;
-    const reused = new Set(draft.reused);
+  adopt({ entries, reused, freed, next }: BookChange): void {
     // In place: after days of churn the queue holds most numbers of the range.
-    this.#free.splice(0, draft.reused.length);
-    for (const [key, number] of draft.before)
-      if (!kept.has(key) && !reused.has(number)) this.#free.push(number);
-    this.#byKey = kept;
-    this.#next = draft.next;
-    return draft.reused;
+    this.#free.splice(0, reused.length);
+    for (const number of freed) this.#free.push(number);
+    this.#byKey = new Map(entries);
+    this.#next = next;
   }
 }
 
@@ -207,6 +260,15 @@ class NumberDraft {
     const number = known ?? this.#fresh();
     if (number !== undefined) this.taken.set(key, number);
     return number;
+  }
+
+  change(forgotten: ReadonlySet<string>): BookChange {
+    const { taken, reused, next } = this;
+    const reusedSet = new Set(reused);
+    const freed: number[] = [];
+    for (const [key, number] of this.before)
+      if (!taken.has(key) && !reusedSet.has(number)) freed.push(number);
+    return { entries: [...taken].filter(([key]) => !forgotten.has(key)), reused, freed, next };
   }
 
   #fresh(): number | undefined {

@@ -15,9 +15,9 @@ const LARGE = 5_000;
 const CALLED = 20;
 const CHANGES = 10;
 const [AGENT_UID, CLIENT_UID] = [62_300, 62_302];
-/** An agent collects 5 s after a version, and its allocator returns pages up to 20 s later. */
-const SETTLE_MS = 35_000;
-const REST_MS = 15_000;
+/** An agent collects up to 15 s after a version, and then compiles its periodic tasks again. */
+const SETTLE_MS = 45_000;
+const REST_MS = 30_000;
 
 const MEASURES = {
   rss: ["an agent at rest", "RSS MB"],
@@ -71,6 +71,10 @@ async function measure(contender: Contender, services: number, port: number): Pr
   try {
     await agent.serves(1);
     await agent.call(Array.from({ length: CALLED }, (_, i) => `http://service-${i}.example/`));
+    // Otherwise a large mesh's agent would not have loaded the compiler yet, and would look too good.
+    const first = await agent.serves(1);
+    await apply(route(CHANGES + 1));
+    await agent.serves(first + 1);
     await Bun.sleep(SETTLE_MS);
     const packetsBefore = packetsOf(agent.pid);
     const restMs = (await agent.cpuMsOf(() => Bun.sleep(REST_MS))) / (REST_MS / 1_000);

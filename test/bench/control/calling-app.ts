@@ -1,4 +1,4 @@
-// The app of a host with a real agent: `calling-app.js NAME PORT`. It answers with its name.
+// The app of a host with a real agent: `calling-app.js NAME PORT GAP_MS`. It answers with its name.
 // A line on standard input starts its calls to `web` and `pool`. At the end of the input it prints a Calls and keeps serving.
 export interface Calls {
   readonly count: number;
@@ -7,10 +7,9 @@ export interface Calls {
   readonly answers: Readonly<Record<"web" | "pool", { all: string[]; last: string }>>;
 }
 
-const GAP_MS = 250;
 const ANSWER_MAX_MS = 30_000;
 
-const [name = "", port] = process.argv.slice(2);
+const [name = "", port, gapMs] = process.argv.slice(2);
 Bun.serve({ port: Number(port), idleTimeout: 0, fetch: () => new Response(name) });
 
 const calls = { count: 0, failures: [] as string[] };
@@ -36,7 +35,7 @@ void input.read().then(() => {
   hasEnded = true;
 });
 // The last round starts after the end of the input.
-for (let isLast = false; !isLast; await Bun.sleep(GAP_MS)) {
+for (let isLast = false; !isLast; await Bun.sleep(Number(gapMs))) {
   isLast = hasEnded;
   await Promise.all([call("web", "web.default.mesh"), call("pool", "pool.test")]);
 }

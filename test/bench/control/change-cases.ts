@@ -1,4 +1,5 @@
 // What changes cost a server: one route, one endpoint, one host, and a roll-out of many hosts. The executables take turns.
+import type { Credentials } from "../../support/config-server-client.ts";
 import { median } from "../measure.ts";
 import { PROBED, route, type Sizes } from "./documents.ts";
 import type { Figure } from "./figures.ts";
@@ -10,7 +11,10 @@ export type Results<T> = Partial<Record<Contender["name"], T>>;
 export type Fleets = ReadonlyMap<Contender["name"], Fleet>;
 
 /** Hosts of a roll-out that join and load their first version at the same time. */
-const ROLLOUT_AT_ONCE = 40;
+const ROLLOUT_AT_ONCE = 10;
+const JOIN_TRIES_MAX = 6;
+/** No more hosts start after this time. The executable's figures are then lower bounds. */
+const ROLLOUT_MAX_MS = 300_000;
 /** An executable that has spent this long on one kind of change skips its remaining rounds. */
 const TURNS_MAX_MS = 15_000;
 
@@ -70,21 +74,38 @@ export async function rollout(
   mesh: PreparedMesh,
 ): Promise<Figure[]> {
   const costs: Results<Cost[]> = {};
+  const hosts: Results<number> = {};
   for (const contender of contenders) {
     const fleet = await Fleet.start(contender, mesh);
+    const untilMs = performance.now() + ROLLOUT_MAX_MS;
     const arrive = async (i: number): Promise<void> => {
-      await fleet.add(i, await join(fleet.server, mesh.secrets, i));
+      if (performance.now() > untilMs) return;
+      await fleet.add(i, await joinPatiently(fleet, i));
     };
     const all = () => inLanes(mesh.sizes.agents, ROLLOUT_AT_ONCE, arrive);
     costs[contender.name] = [await fleet.measure(all)];
+    hosts[contender.name] = fleet.standIns.size;
     await fleet.stop();
   }
   const name = `roll-out, ${titleOf(mesh.sizes)}`;
   return [
+    { name, measure: `hosts started within ${ROLLOUT_MAX_MS / 1_000} s`, ...both(hosts, (n) => n) },
     { name, ...medians(costs, BYTES), isRatio: true, must: 1 / 50, goal: 1 / 200 },
     { name, ...medians(costs, CPU) },
     { name, ...medians(costs, ACK) },
   ];
+}
+
+/** An overloaded server resets handshakes. `meshctl join` then tries again too. */
+async function joinPatiently({ server, mesh }: Fleet, index: number): Promise<Credentials> {
+  for (let tries = 1; ; tries++) {
+    try {
+      return await join(server, mesh.secrets, index);
+    } catch (cause) {
+      const isReset = (cause as NodeJS.ErrnoException).code === "ECONNRESET";
+      if (!isReset || tries === JOIN_TRIES_MAX) throw cause;
+    }
+  }
 }
 
 interface Measure {

@@ -31,14 +31,15 @@ export class RealHost {
   readonly #programs: Programs;
   readonly #app: ChildProcessByStdio<Writable, Readable, null>;
 
-  constructor(name: string, programs: Programs) {
+  /** `gapMs`: between two rounds of its app's calls. */
+  constructor(name: string, programs: Programs, gapMs: number) {
     this.name = name;
     this.#programs = programs;
     this.#stateDir = `${programs.directory}/${name}`;
     mkdirSync(this.#stateDir, { mode: 0o700 });
     chownSync(this.#stateDir, UID.agent, UID.agent);
     const [file = "", ...words] = enter(this.#namespace, { uid: UID.backend });
-    const app = [programs.runtime, programs.app, name, `${BACKEND.http}`];
+    const app = [programs.runtime, programs.app, name, `${BACKEND.http}`, `${gapMs}`];
     const env = { PATH: process.env["PATH"] };
     this.#app = spawn(file, [...words, ...app], {
       cwd: "/",

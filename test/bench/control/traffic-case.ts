@@ -1,5 +1,5 @@
 // Real agents serve traffic through a roll-out, 100 endpoint changes a second and the loss of their server.
-// Every host serves `web`, and calls `web` and `pool` four times a second. The endpoints of `pool` have no agents, and keep changing.
+// Every host serves `web`, and calls `web` and `pool` in rounds. The endpoints of `pool` have no agents, and keep changing.
 import { mkdtempSync } from "node:fs";
 import { createServer } from "node:http";
 import { getPriority, setPriority } from "node:os";
@@ -21,9 +21,11 @@ const CHANGES_PER_SECOND = 100;
 const POOL_SIZE = 100;
 /** A change moves an endpoint to the next of these addresses. All of them answer. */
 const POOL_ADDRESSES = 60_000;
-const STARTS_AT_ONCE = 4;
+/** Of all hosts together. With 480, two cores had no time left to start the last of 60 agents. */
+const REQUESTS_PER_SECOND = 60;
+const STARTS_AT_ONCE = 10;
 /** The changes go on for this long after the last host has started. */
-const CHURN_AFTER_MS = 10_000;
+const CHURN_AFTER_MS = 20_000;
 const CURRENT_MAX_MS = 30_000;
 
 /** Without a probe a host is an endpoint from its join on, and callers retry past it. Their retries are few, so hosts then start one by one. */
@@ -51,9 +53,10 @@ export async function traffic(
   const [first, ...survivors] = servers;
   const token = await tokenForAll(first, servers.length);
   const hosts: RealHost[] = [];
+  const gapMs = (2 * count * 1_000) / REQUESTS_PER_SECOND;
   const arrive = (total: number) =>
     inLanes(total - hosts.length, hasProbe ? STARTS_AT_ONCE : 1, async () => {
-      const host = new RealHost(`web-${hosts.length}`, programs);
+      const host = new RealHost(`web-${hosts.length}`, programs, gapMs);
       hosts.push(host);
       await host.start(token);
       if (hosts.length > 2) host.call();

@@ -1,0 +1,14 @@
+// The entry of a thread that compiles one version whole. Its owner is control/compiler-threads.ts.
+import { type CompileJob, compileParts, type Outcome } from "../control/version-compiler.ts";
+import { PortBook, SlotBook } from "../policy/compile/books.ts";
+import { compile } from "../policy/compile/compile.ts";
+
+declare const self: {
+  onmessage: ((event: { data: CompileJob }) => void) | null;
+  postMessage(outcome: Outcome): void;
+};
+
+self.onmessage = async ({ data: { change, slots, ports, ...job } }) => {
+  const books = { slots: SlotBook.of(slots), ports: PortBook.of(ports) };
+  self.postMessage(await compileParts(change, { ...job, ...books, compile }));
+};
