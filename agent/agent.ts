@@ -482,7 +482,8 @@ export class Agent {
   /** Keys, then threads, then rules: no rule points to a listener that is not open, no listener to a key that is not there. */
   async #serve(snapshot: Snapshot): Promise<void> {
     const { epoch, version, workloads } = snapshot;
-    this.#tidy.soon();
+    if (this.#hasHeardServer) this.#tidy.afterVersion();
+    else this.#tidy.soon();
     this.#generations.older.publish();
     if (this.#upgrade.isDone) return this.#tellThreads(snapshot);
     await this.#waiters.until(KEYS_WAIT_MS, () =>

@@ -43,6 +43,18 @@ test("a while after the last change garbage is collected and pages are dropped, 
   expect(w.take()).toEqual(["collect", "drop"]);
 });
 
+test("a version every ten seconds causes a tidy only every two minutes, and one after the last", () => {
+  const w = world();
+  const shrinks = (): number => w.take().filter((one) => one === "shrink").length;
+  for (let seconds = 0; seconds < 300; seconds += 10) {
+    w.tidy.afterVersion();
+    w.timers.pass(10_000);
+  }
+  expect(shrinks()).toBe(3);
+  w.timers.pass(600_000);
+  expect(shrinks()).toBe(1);
+});
+
 test("pages that pile up under load are dropped within 10 s, and not after stop()", () => {
   const w = world();
   w.touch(30_000);

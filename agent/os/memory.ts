@@ -95,6 +95,8 @@ export function offerToOomKiller(): boolean {
 
 /** This long after the last version or key came. */
 const TIDY_AFTER_MS = 5_000;
+/** After a tidy all code runs cold, so the next version costs several times as much. Versions therefore cause one tidy in this time at most. */
+const VERSIONS_TIDY_GAP_MS = 120_000;
 /** Above what had come back one look after the last drop, and so is needed: what was needed to start or to compile, or by load that
  *  is over. Measured: 30 MiB serve an idle agent, 32 to 36 one under load, 42 lie there without a look. */
 const FILE_PAGES_MARGIN_KIB = 4 * 1024;
@@ -118,6 +120,9 @@ export class MemoryTidy {
   #neededKib: number | undefined;
   /** The last drop was the first after a version or key: what it left has just been used once more, for the last time. */
   #dropsAgain = false;
+  /** Runs from a tidy until versions may cause the next one. */
+  #gap: Timer | undefined;
+  #isOwed = false;
 
   constructor(deps: TidyDeps) {
     this.#deps = deps;
@@ -130,8 +135,24 @@ export class MemoryTidy {
       this.#deps.shrinkHeap();
       this.#drop();
       this.#dropsAgain = true;
+      this.#beginGap();
     });
     if (this.#look === undefined) this.#lookLater();
+  }
+
+  /** As soon(), but not within two minutes of the last tidy. */
+  afterVersion(): void {
+    if (this.#gap === undefined) this.soon();
+    else this.#isOwed = true;
+  }
+
+  #beginGap(): void {
+    this.#isOwed = false;
+    this.#gap?.cancel();
+    this.#gap = this.#deps.timers.after(VERSIONS_TIDY_GAP_MS, () => {
+      this.#gap = undefined;
+      if (this.#isOwed) this.soon();
+    });
   }
 
   #lookLater(): void {
@@ -155,5 +176,6 @@ export class MemoryTidy {
   stop(): void {
     this.#due?.cancel();
     this.#look?.cancel();
+    this.#gap?.cancel();
   }
 }
