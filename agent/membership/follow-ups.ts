@@ -3,7 +3,7 @@
 // A rumour costs every member the same, and a pool has more slow hosts the larger it is. So in a large pool the suspicion stays with the
 // accuser, which holds it and keeps asking. Only a death becomes a rumour.
 import type { Member } from "./member.ts";
-import { type MemberTable, SMALL_POOL_MAX } from "./member-table.ts";
+import { DENSE_POOL_MAX, type MemberTable } from "./member-table.ts";
 
 export interface FollowUpsDeps {
   readonly table: MemberTable;
@@ -26,7 +26,7 @@ const RELOOK_MS_PER_MEMBER = 2;
 const RELOOK_MAX_MS = 600_000;
 /** The pause grows by at least this for each further unreachable member. So all of them together cost about four questions a second at most. */
 const RELOOK_MS_PER_UNREACHABLE = 250;
-/** A suspicion is held this long for each tenfold of SMALL_POOL_MAX: 1.2 s with 1,000 members, 3.2 s with 10,000. */
+/** A suspicion is held this long for each tenfold of DENSE_POOL_MAX: 1.2 s with 1,000 members, 3.2 s with 10,000. */
 const HOLD_MS_PER_DECADE = 2_000;
 /** A member that refuted its death so recently is flapping, and its next suspicion is held longer. */
 const FLAP_MS = 300_000;
@@ -94,7 +94,7 @@ export class FollowUps {
     member.forgetThirds();
     const sinceMs = nowMs();
     const factor = sinceMs - member.returnedMs < FLAP_MS ? FLAP_FACTOR : 1;
-    const decades = Math.log10(table.size / SMALL_POOL_MAX);
+    const decades = Math.max(0, Math.log10(table.size / DENSE_POOL_MAX));
     const holdMs = Math.min(HOLD_MAX_MS, factor * HOLD_MS_PER_DECADE * decades);
     let firstAwakeMs: number | undefined;
     const step = (): void => {

@@ -1,14 +1,16 @@
 // The records that this member keeps of others, and the order in which it talks to them.
 //
-// In a small pool it keeps a record of every member. In a large pool it talks to a fixed number of contacts, so its memory, its packets and
+// Up to DENSE_POOL_MAX it keeps a record of every member. Beyond that it talks to a fixed number of contacts, so its memory, its packets and
 // the kernel's neighbour table do not grow with the pool (record 85). It then keeps records only of contacts, senders and subjects of rumours.
 import type { Random } from "../base/clock.ts";
 import { Member } from "./member.ts";
 import { placeOf } from "./place.ts";
 import { type MemberAddress, Roster } from "./roster.ts";
 
-/** Other members. */
-export const SMALL_POOL_MAX = 256;
+/** Other members. Beyond that a pool is large, and suspicions stay with the accuser: on starved hosts their rumours caused more starvation (record 87). */
+export const SMALL_POOL_MAX = 32;
+/** Other members. Beyond that an agent's table is sparse. */
+export const DENSE_POOL_MAX = 256;
 /** Distances of the far contacts in the ring, as shares of it. All members use the same, so each is the contact of equally many. */
 const FAR_SHARES = Array.from({ length: 32 }, (_, i) => placeOf(`contact ${i}`) / 2 ** 32);
 /** On each side. They are greeted, so that they can be accused when the neighbours in between die with them. */
@@ -53,12 +55,12 @@ export class MemberTable {
   }
 
   get isSparse(): boolean {
-    return this.isLarge && !this.#tracksAll;
+    return this.size > DENSE_POOL_MAX && !this.#tracksAll;
   }
 
-  /** A config server in a large pool has heard nothing from or of this member. A firewall can make that true of thousands. */
+  /** A config server among hundreds of members has heard nothing from or of this member. A firewall can make that true of thousands. */
   isStranger(member: Member): boolean {
-    return this.#tracksAll && this.isLarge && member.known === undefined;
+    return this.#tracksAll && this.size > DENSE_POOL_MAX && member.known === undefined;
   }
 
   /** Makes a record if there is none. Undefined: the server names no such other member. */

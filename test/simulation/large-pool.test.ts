@@ -1,4 +1,4 @@
-// Pools of more than SMALL_POOL_MAX members, up to 10,000, on virtual time. Every member runs the code that agents run; only sealing is
+// Pools of more than DENSE_POOL_MAX members, up to 10,000, on virtual time. Every member runs the code that agents run; only sealing is
 // left out, and its bytes are counted.
 import { expect, test } from "bun:test";
 import { writeLetter } from "../../agent/membership/codec.ts";

@@ -1,7 +1,8 @@
 // A host with a real agent and an app, in a network namespace of its own.
 import { type ChildProcessByStdio, spawn } from "node:child_process";
 import { once } from "node:events";
-import { chownSync, mkdirSync, openSync, readFileSync } from "node:fs";
+import { chownSync, mkdirSync, openSync, readdirSync, readFileSync } from "node:fs";
+import { getPriority } from "node:os";
 import type { Readable, Writable } from "node:stream";
 import { setTimeout } from "node:timers/promises";
 import { ADMIN_PATHS, type AgentStatus } from "../../../agent/api/admin.ts";
@@ -50,7 +51,8 @@ export class RealHost {
 
   /** Joins, and starts the agent. Resolves when the agent says that it is ready. */
   async start(token: string): Promise<void> {
-    const meshctl = [...enter(this.#namespace, AGENT), this.#programs.meshctl];
+    // A start needs a second of CPU. With the share of one among 60 agents that would take a minute.
+    const meshctl = ["nice", "-n", "-10", ...enter(this.#namespace, AGENT), this.#programs.meshctl];
     const state = ["--state-dir", this.#stateDir];
     const join = [...meshctl, "join", "-", "--no-check", "--name", this.name, ...state];
     const options = { input: token, timeoutMs: 120_000 };
@@ -61,9 +63,10 @@ export class RealHost {
     const log = openSync(`${this.#stateDir}.log`, "a");
     const [file = "", ...words] = [...meshctl, "agent", ...state, "--workers", "1"];
     const more = ["--admin-socket", `${this.#stateDir}/admin.sock`, "--access-log", "errors"];
-    spawn(file, [...words, ...more], { cwd: "/", stdio: ["ignore", log, log] });
+    const { pid } = spawn(file, [...words, ...more], { cwd: "/", stdio: ["ignore", log, log] });
     const isReady = async () => (await this.#ask(ADMIN_PATHS.ready))?.ok || setTimeout(200, false);
     await eventually(`${this.name} is ready`, isReady, READY_MAX_MS);
+    await run(["renice", `${getPriority()}`, "-p", ...readdirSync(`/proc/${pid}/task`)]);
   }
 
   /** A probe must find the first app ready before any call can succeed. */

@@ -23,7 +23,7 @@ const POOL_SIZE = 100;
 const POOL_ADDRESSES = 60_000;
 /** Of all hosts together. With 480, two cores had no time left to start the last of 60 agents. */
 const REQUESTS_PER_SECOND = 60;
-const STARTS_AT_ONCE = 10;
+const STARTS_AT_ONCE = 6;
 /** The changes go on for this long after the last host has started. */
 const CHURN_AFTER_MS = 20_000;
 const CURRENT_MAX_MS = 30_000;
