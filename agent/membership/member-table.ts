@@ -7,7 +7,7 @@ import { Member } from "./member.ts";
 import { placeOf } from "./place.ts";
 import { type MemberAddress, Roster } from "./roster.ts";
 
-/** Other members. Beyond that a pool is large, and suspicions stay with the accuser: on starved hosts their rumours caused more starvation (record 87). */
+/** Other members. Beyond that a pool is large, and gossips more sparingly (swim.ts, record 87). */
 export const SMALL_POOL_MAX = 32;
 /** Other members. Beyond that an agent's table is sparse. */
 export const DENSE_POOL_MAX = 256;

@@ -7,8 +7,8 @@
 // The keys are shared, so any member can say anything in anybody's name. Therefore: names and addresses come from the server;
 // answers go to the server's addresses; an answer counts only with the nonce of our question; and a claim only makes us look.
 //
-// A large pool (member-table.ts) differs in three ways: suspicions stay with the accuser (follow-ups.ts), news does not speed up probes,
-// and exchanges carry only bad news.
+// A large pool (member-table.ts) differs in three ways: news does not speed up probes, exchanges carry only bad news,
+// and suspicions may stay with the accuser (follow-ups.ts).
 import type { Clock, Random, Timers } from "../base/clock.ts";
 import { Awareness } from "./awareness.ts";
 import { BroadcastQueue } from "./broadcast-queue.ts";
@@ -25,7 +25,7 @@ import {
 import type { GossipNet } from "./gossip-net.ts";
 import { type Keyring, SEAL_BYTES } from "./keyring.ts";
 import type { Member, MemberView } from "./member.ts";
-import { MemberTable, type TableConfig } from "./member-table.ts";
+import { DENSE_POOL_MAX, MemberTable, type TableConfig } from "./member-table.ts";
 import { type HeartbeatSeat, Neighbours } from "./neighbours.ts";
 import { clockClaim, PoolClock, wallMsIn } from "./pool-clock.ts";
 import { LOOK_MS, PROBE_EVERY_MS, Prober } from "./prober.ts";
@@ -61,6 +61,8 @@ const EXCHANGE_SOON_MS = 1_000;
 const EXCHANGES_SOON = 3;
 /** Every large pool spreads news as one of this size does: to 16 of the 32 far contacts. A member then misses it with a chance of 2^-32. */
 const LARGE_RIDES_AS_FOR = 1_000;
+/** After a false suspicion, a large pool's suspicions stay with the accuser for this long. */
+const WARY_MS = 60_000;
 
 export class Swim {
   readonly #deps: SwimDeps;
@@ -73,6 +75,8 @@ export class Swim {
   /** Subjects of rumours that this member did not check, because it does not call them. */
   readonly #unchecked = new Set<Member>();
   #incarnation = 0;
+  /** When another member last refuted a suspicion. */
+  #refutedMs = Number.NEGATIVE_INFINITY;
   #hasLeft = false;
   #isStopped = false;
   #isNewsDue = false;
@@ -312,6 +316,7 @@ export class Swim {
   /** An unreachable member may be asked rarely, so its refutation has to end that state. */
   #welcomeBack(member: Member): void {
     this.#unchecked.delete(member);
+    if (member.known?.status === "suspect") this.#refutedMs = this.#deps.clock.nowMs();
     if (member.known?.status === "dead") member.returnedMs = this.#deps.clock.nowMs();
     if (member.wasHeard || !this.#table.isLarge) this.#prober.followUps.recheck(member);
     else if (member.known !== undefined) {
@@ -334,7 +339,7 @@ export class Swim {
   #suspect(member: Member): void {
     const { known } = member;
     if (known === undefined || !this.#table.has(member)) return;
-    if (this.#table.isLarge && known.status === "alive") {
+    if (this.#holdsSuspicions && known.status === "alive") {
       this.#prober.followUps.hold(member);
       return;
     }
@@ -345,6 +350,13 @@ export class Swim {
       by: this.#table.self,
     };
     this.#hearClaim(member, claim, false);
+  }
+
+  /** A rumour finds a death a second sooner. But on starved hosts each false one makes all members look, which starves them more. */
+  get #holdsSuspicions(): boolean {
+    const { isLarge, size } = this.#table;
+    const wasWrongLately = this.#deps.clock.nowMs() - this.#refutedMs < WARY_MS;
+    return size > DENSE_POOL_MAX || (isLarge && wasWrongLately);
   }
 
   #declareDead(member: Member): void {

@@ -276,6 +276,22 @@ test("a large pool learns from one member's word that its clock is off, and that
   ).toBeLessThan(10_000);
 }, 60_000);
 
+test("60 members find a death within 1.8 s, and stay quiet when all of them are starved", () => {
+  const config = { members: 60, loss: 0.01, delayMaxMs: 2, isUnsealed: true, seed: 2 };
+  const pool = new SimulatedPool(config);
+  pool.clock.pass(20_000);
+  const [victim, ...others] = pool.nodes as [SimulatedNode, ...SimulatedNode[]];
+  victim.crash();
+  const isOut = (): boolean => others.every(({ lowered }) => lowered.has(victim.name));
+  expect(pool.msUntil(isOut, 10_000)).toBeLessThanOrEqual(1_800);
+  for (const node of others) node.starve(700, 600);
+  pool.clock.pass(5_000);
+  const before = pool.datagrams;
+  pool.clock.pass(10_000);
+  // With a rumour for each suspicion a member sent 87 a second.
+  expect((pool.datagrams - before) / 10 / others.length).toBeLessThan(30);
+});
+
 test("where a whole rack loses power, the others find all of it out within 3 s", () => {
   const config = { members: 50, loss: 0.001, delayMaxMs: 2, isUnsealed: true };
   for (let seed = 1; seed <= 5; seed++) {
