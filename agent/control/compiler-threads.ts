@@ -22,12 +22,14 @@ export interface CompilerThreadsDeps {
 export class CompilerThreads implements ApartCompiler {
   readonly #deps: CompilerThreadsDeps;
   #settle: ((outcome: Outcome) => void) | undefined;
+  #isAbandoned = false;
 
   constructor(deps: CompilerThreadsDeps) {
     this.#deps = deps;
   }
 
   async compile(job: CompileJob): Promise<Outcome | undefined> {
+    if (this.#isAbandoned) return undefined;
     const { promise, resolve, reject } = Promise.withResolvers<Outcome>();
     let thread: Port | undefined;
     try {
@@ -47,6 +49,7 @@ export class CompilerThreads implements ApartCompiler {
   }
 
   abandon(): void {
+    this.#isAbandoned = true;
     this.#settle?.(err(ABANDONED));
   }
 }

@@ -51,9 +51,9 @@ export interface CompileJob extends Pick<CompilerDeps, "host" | "packsFromServic
 export const ABANDONED: readonly string[] = ["the agent stopped during the compile"];
 
 export interface ApartCompiler {
-  /** Undefined: no thread could do it. The error is ABANDONED after abandon(). */
+  /** Undefined: no thread could do it. The error is ABANDONED if abandon() ended it. */
   compile(job: CompileJob): Promise<Outcome | undefined>;
-  /** Ends the compile that is under way, if any. */
+  /** Ends the compile that is under way, if any. No thread starts after this. */
   abandon(): void;
 }
 
