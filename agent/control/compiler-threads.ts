@@ -29,7 +29,7 @@ export class CompilerThreads implements ApartCompiler {
   }
 
   async compile(job: CompileJob): Promise<Outcome | undefined> {
-    if (this.#isAbandoned) return undefined;
+    if (this.#isAbandoned) return err(ABANDONED);
     const { promise, resolve, reject } = Promise.withResolvers<Outcome>();
     let thread: Port | undefined;
     try {
@@ -46,6 +46,10 @@ export class CompilerThreads implements ApartCompiler {
       this.#settle = undefined;
       thread?.stop();
     }
+  }
+
+  resume(): void {
+    this.#isAbandoned = false;
   }
 
   abandon(): void {

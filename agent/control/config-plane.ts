@@ -127,6 +127,7 @@ export class ConfigPlane {
   /** In an old process: runs the serving agent's version, also a lower one, and never stores it. */
   follow({ manifest: signed, units }: Sources): Promise<Result<Position, VersionRefusal>> {
     return this.#inTurn(async () => {
+      this.#deps.apart?.resume();
       // The manifest does not decide it: an undone step keeps its manifest with newer units.
       if (this.unitHashes.join() === units.map(({ hash }) => hash).join()) return ok(this.position);
       const byHash = new Map(units.map((unit) => [unit.hash, unit]));
@@ -305,6 +306,12 @@ export class ConfigPlane {
     // Its version would go live, and to the disk, after a successor has read the files.
     this.#deps.apart?.abandon();
     return this.#writer.complete();
+  }
+
+  /** After settled(), when the successor has failed. It also ends a pending step. */
+  resume(): void {
+    this.#deps.apart?.resume();
+    void this.fallBack();
   }
 
   /** Changes nothing: the slots and ports are drafts. */

@@ -188,7 +188,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
     },
     resume: () => {
       isStopped = false;
-      void plane.fallBack(); // stop() has ended a pending step
+      plane.resume();
       identities.start();
       if (plane.snapshot !== undefined)
         void identities.follow(plane.snapshot.workloads.map(({ identity }) => identity));

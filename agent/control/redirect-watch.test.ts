@@ -126,6 +126,16 @@ test("a large ipset costs no more at rest than a small one, and its loss is stil
   expect((await seconds(10))[0]).toContain("another program changed the redirect rules");
 });
 
+test("without the guard a large ipset's loss is found within a second", async () => {
+  const { kernel, seconds, watch } = world();
+  kernel.elements = 5_000;
+  kernel.refused = undefined;
+  watch.begin(plan, undefined);
+  await seconds(2);
+  kernel.elements = 0;
+  expect((await seconds(1))[0]).toContain("another program changed the redirect rules");
+});
+
 test("a change that the kernel reports is repaired at once, and the agent is not ready meanwhile", async () => {
   const { kernel, seconds, watch } = world();
   watch.lookNow(); // a change of others' rules, or our own

@@ -144,7 +144,7 @@ export class RedirectWatch {
     this.#generation = this.#deps.kernel.generation();
     const counts = this.#count();
     this.#known = this.#read(counts);
-    this.#makeFingerprint();
+    this.#makeFingerprint(counts.refused[0] !== undefined);
     this.#knownLegacy = this.#readLegacy();
     this.#isLegacy = /\d/.test(this.#knownLegacy);
     // A change since stop() may not have been compared.
@@ -154,12 +154,13 @@ export class RedirectWatch {
     this.#lookSoon(this.#isUnsure ? LOOK_AGAIN_MS : LOOK_EVERY_MS);
   }
 
-  #makeFingerprint(): void {
+  /** Without the guard, a lost element lets plaintext pass. So the ipsets are then counted at every look. */
+  #makeFingerprint(hasGuard: boolean): void {
     const elements = this.#ipsets.reduce(
       (sum, name) => sum + (Number(this.#known.get(name)) || 0),
       0,
     );
-    this.#ipsetsEveryLooks = Math.max(1, Math.ceil(elements / ELEMENTS_PER_LOOK));
+    this.#ipsetsEveryLooks = hasGuard ? Math.max(1, Math.ceil(elements / ELEMENTS_PER_LOOK)) : 1;
     const ipsets = this.#ipsetsEveryLooks === 1 ? this.#ipsets : [];
     this.#fingerprint = this.#deps.kernel.fingerprint([FORGOTTEN, ...this.#counters], ipsets);
     this.#lastFingerprint = undefined;

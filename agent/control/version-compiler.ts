@@ -53,8 +53,9 @@ export const ABANDONED: readonly string[] = ["the agent stopped during the compi
 export interface ApartCompiler {
   /** Undefined: no thread could do it. The error is ABANDONED if abandon() ended it. */
   compile(job: CompileJob): Promise<Outcome | undefined>;
-  /** Ends the compile that is under way, if any. No thread starts after this. */
+  /** Ends the compile that is under way, and refuses others until resume(). */
   abandon(): void;
+  resume(): void;
 }
 
 /** The books adopt both changes when it goes live. */

@@ -147,7 +147,8 @@ export class FollowUps {
     ping(member);
     pingByStream(member);
     if (!member.wasHeard && !(table.isLarge && member.isSilent)) askOthers(member);
-    if (table.isLarge) this.hold(member); // It may have died again right after a refutation.
+    // It may have died again right after a refutation. Smaller pools hold too briefly for that: a partition would make a death every second.
+    if (table.size > DENSE_POOL_MAX) this.hold(member);
   }
 
   #checkWaiting(): void {

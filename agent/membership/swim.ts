@@ -504,7 +504,9 @@ export class Swim {
     const claims: Claim[] = [this.#own];
     for (const { name, known } of this.#table.all()) {
       if (known === undefined) continue;
-      if (!this.#table.isLarge || known.status !== "alive" || accused.has(name))
+      // A restarted member must learn incarnations, or the others would ignore its accusations.
+      const hasRefuted = known.incarnation > 0 && this.#table.size <= DENSE_POOL_MAX;
+      if (!this.#table.isLarge || hasRefuted || known.status !== "alive" || accused.has(name))
         claims.push({ name, ...known, by: this.#table.self });
     }
     return { message: { is: "exchange", from: this.#table.self }, claims };

@@ -441,3 +441,12 @@ test("a version whose compile is under way at a stop never goes live", async () 
     undefined,
   ]);
 });
+
+test("a large version that arrives just before a stop is taken only after a resumption", async () => {
+  const host = new Host(0, NO_DISK, threads());
+  const accepted = host.accept(1, largeAt(1));
+  await host.plane.settled();
+  expect([(await accepted).ok, host.plane.snapshot]).toEqual([false, undefined]);
+  host.plane.resume();
+  expect([(await host.accept(1, largeAt(1))).ok, host.compiled]).toEqual([true, []]);
+});

@@ -292,6 +292,49 @@ test("60 members find a death within 1.8 s, and stay quiet when all of them are 
   expect((pool.datagrams - before) / 10 / others.length).toBeLessThan(30);
 });
 
+test("a host that half of 60 members cannot reach causes no lasting gossip", () => {
+  const pool = new SimulatedPool({
+    members: 60,
+    loss: 0,
+    delayMaxMs: 2,
+    isUnsealed: true,
+    seed: 1,
+  });
+  pool.clock.pass(20_000);
+  const [cut, ...others] = pool.nodes as [SimulatedNode, ...SimulatedNode[]];
+  for (const { name } of others.slice(0, 29))
+    pool.cuts.add(`${name}>${cut.name}`).add(`${cut.name}>${name}`);
+  pool.clock.pass(40_000);
+  const before = pool.datagrams;
+  pool.clock.pass(20_000);
+  expect((pool.datagrams - before) / 20 / 60).toBeLessThan(3);
+});
+
+test("a restarted member of 60 learns the incarnation of one that has refuted", () => {
+  const pool = new SimulatedPool({
+    members: 60,
+    loss: 0,
+    delayMaxMs: 2,
+    isUnsealed: true,
+    seed: 1,
+  });
+  pool.clock.pass(20_000);
+  const [slow, restarted, witness] = pool.nodes as [SimulatedNode, SimulatedNode, SimulatedNode];
+  const seenBy = ({ views }: SimulatedNode) =>
+    views.find(({ name }) => name === slow.name)?.incarnation;
+  slow.freeze();
+  pool.clock.pass(2_000);
+  slow.thaw();
+  pool.clock.pass(3_000);
+  for (const node of [slow, restarted]) {
+    node.crash();
+    node.start();
+    pool.clock.pass(10_000);
+  }
+  expect(seenBy(witness)).toBeGreaterThan(0);
+  expect(seenBy(restarted)).toBe(seenBy(witness));
+});
+
 test("where a whole rack loses power, the others find all of it out within 3 s", () => {
   const config = { members: 50, loss: 0.001, delayMaxMs: 2, isUnsealed: true };
   for (let seed = 1; seed <= 5; seed++) {
