@@ -1,7 +1,7 @@
 // `meshctl adopt --apply` with real agents: steps that are kept, and sabotaged steps that are undone on the host, on its callers and in the server.
 import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
 import { rmSync, writeFileSync } from "node:fs";
-import { LOOK_EVERY_MS } from "../../agent/control/own-addresses.ts";
+import type { MeshStatus } from "../../agent/api/operator-api.ts";
 import { runOrThrow } from "../../cli/demo/shell.ts";
 import { fullTierTest } from "../support/full-tier.ts";
 import { ADDRESS, canRun, eventually, type HostName } from "../support/hosts.ts";
@@ -137,6 +137,9 @@ test("observed hosts are meshed in steps, with no YAML written by hand", async (
 });
 
 test("an app is probed at its own address, though another program has its port at the first one", async () => {
+  const version = async () =>
+    (JSON.parse(await mesh.meshctl("status", "-o", "json")) as MeshStatus).version;
+  const before = await version();
   await sh("b", 0, `ip addr add ${SECOND}/24 dev eth0`);
   const apps = await mesh.hosts.nodeProgram(new URL("./adopt-apps.ts", import.meta.url).pathname);
   const twins = [
@@ -148,7 +151,11 @@ test("an app is probed at its own address, though another program has its port a
     const ask = `curl -s -m 5 -w '%{http_code}' http://${BIND}:${TWIN}/`;
     await eventually("the twin", async () => (await sh("c", UID.outside, ask)) === "200");
   }
-  await Bun.sleep(LOOK_EVERY_MS + 1_000); // the agent shows the server its new address
+  await eventually(
+    "the server stores the new address",
+    async () => (await version()) > before,
+    20_000,
+  );
   const yaml = SHOP_YAML.replaceAll("shop", "twin").replace(`${SHOP}`, `${TWIN}`);
   writeFileSync(file("twin.yaml"), yaml.replace(`${UID.secureOne}`, `${UID.versionTwo}`));
   const said = await mesh.meshctl("adopt", "--apply", "-f", file("twin.yaml"), "--watch", "1s");

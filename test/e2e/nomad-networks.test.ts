@@ -2,6 +2,7 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { type ChildProcess, spawnSync } from "node:child_process";
 import { existsSync, mkdirSync, realpathSync } from "node:fs";
+import type { MeshStatus } from "../../agent/api/operator-api.ts";
 import { cgroupRoot } from "../../agent/os/redirect/slice.ts";
 import { ADDRESS, type Hosts } from "../support/hosts.ts";
 import { type Member, Mesh } from "./mesh.ts";
@@ -210,6 +211,13 @@ suite("Nomad tasks", () => {
   });
 
   test("refuse plaintext at their host ports, and `check` names what a bridge leaves open", async () => {
+    // Members reach a new task before its host has changed the rules. The acknowledgement comes after that.
+    await untilText("true", async () => {
+      const { version, hosts } = JSON.parse(
+        await mesh.meshctl("status", "-o", "json"),
+      ) as MeshStatus;
+      return `${hosts.every(({ ackedVersion }) => ackedVersion === version)}`;
+    });
     for (const name of ["docker-host", "docker-bridge", "docker-cni", "exec-cni"]) {
       const { AllocatedResources } = JSON.parse(
         await ask("GET", `/v1/allocation/${await allocationOf(name)}`),

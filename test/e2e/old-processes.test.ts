@@ -212,6 +212,7 @@ test("clients with streams block no upgrade, and an operator can end an old proc
   await later.expectAlive();
   process.kill(second, "SIGTERM");
   await untilEnded(second);
+  await eventually("the client notices", () => later.failures.length > 0);
   expect(later.failures).toHaveLength(1);
   const lost = await mesh.metric("a", "ironmesh_connections_lost_total", "old_process_ended");
   expect(lost).toBe(1);
@@ -248,5 +249,6 @@ test("a connection with an older executable stays, and old processes stop with t
   await holder.expectAlive();
   process.kill((await mesh.untilServing("a")).pid, "SIGTERM");
   await untilEnded(old);
+  await eventually("the client notices", () => holder.failures.length > 0);
   expect(holder.failures).toHaveLength(1);
 });

@@ -86,7 +86,9 @@ timed(can, "Open Policy Agent", () => {
     expect(body).toContain('"x-team":"last"'); // as Envoy has it: one replaces the other
     expect(body).not.toContain("sesame");
     expect(body).toContain('"url":"/text/people?by=opa"');
-    expect(body).toMatch(/^x-judged-by: opa\r$[\s\S]*^x-version: v3\r$/m);
+    // OPA sends the headers of one object in any order.
+    expect(body).toMatch(/^x-judged-by: opa\r$/m);
+    expect(body).toMatch(/^x-version: v3\r$/m);
   });
 
   test("who it denies gets its status, headers and words", async () => {

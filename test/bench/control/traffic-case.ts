@@ -102,9 +102,12 @@ async function figuresOf(
 ): Promise<Figure[]> {
   const calls = await Promise.all(hosts.map((host) => host.endCalls()));
   const failures = calls.flatMap((one) => one.failures);
-  for (const line of [...changes.failures, ...failures].slice(0, 30)) console.error(line);
-  if (failures.length > 0)
-    for (const host of hosts) console.error(host.name, host.troubles.slice(-8).join("\n"));
+  const refusals = hosts.flatMap(({ troubles }) =>
+    troubles.filter((line) => line.includes('"response_code"')),
+  );
+  // Last, because a test's report shows only the end.
+  for (const lines of [refusals, changes.failures, failures])
+    for (const line of lines.slice(0, 20)) console.error(line);
   const called = (service: "web" | "pool") => new Set(calls.flatMap((c) => c.answers[service].all));
   const stale = calls.filter(({ answers }) => !changes.addresses.has(answers.pool.last));
   const rows: [measure: string, now: number, must?: number][] = [
