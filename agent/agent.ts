@@ -483,7 +483,8 @@ export class Agent {
   async #serve(snapshot: Snapshot): Promise<void> {
     const { epoch, version, workloads } = snapshot;
     if (this.#hasHeardServer) this.#tidy.afterVersion();
-    else this.#tidy.soon();
+    else if (snapshot.parts === undefined) this.#tidy.soon();
+    else this.#tidy.twice();
     this.#generations.older.publish();
     if (this.#upgrade.isDone) return this.#tellThreads(snapshot);
     await this.#waiters.until(KEYS_WAIT_MS, () =>

@@ -43,6 +43,18 @@ test("a while after the last change garbage is collected and pages are dropped, 
   expect(w.take()).toEqual(["collect", "drop"]);
 });
 
+test("a large first version is followed by two tidies", () => {
+  const w = world();
+  w.tidy.twice();
+  w.timers.pass(600_000);
+  expect(w.take().filter((one) => one !== "drop")).toEqual([
+    "shrink",
+    "collect",
+    "shrink",
+    "collect",
+  ]);
+});
+
 test("a version every ten seconds causes a tidy only every two minutes, and one after the last", () => {
   const w = world();
   const shrinks = (): number => w.take().filter((one) => one === "shrink").length;

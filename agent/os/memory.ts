@@ -123,6 +123,7 @@ export class MemoryTidy {
   /** Runs from a tidy until versions may cause the next one. */
   #gap: Timer | undefined;
   #isOwed = false;
+  #repeats = false;
 
   constructor(deps: TidyDeps) {
     this.#deps = deps;
@@ -138,6 +139,12 @@ export class MemoryTidy {
       this.#beginGap();
     });
     if (this.#look === undefined) this.#lookLater();
+  }
+
+  /** As soon(), and once more after that. After the first version of 5,000 services the second tidy frees another 3 MB. */
+  twice(): void {
+    this.#repeats = true;
+    this.soon();
   }
 
   /** As soon(), but not within two minutes of the last tidy. */
@@ -162,6 +169,8 @@ export class MemoryTidy {
         this.#dropsAgain = false;
         this.#deps.collectGarbage();
         this.#drop();
+        if (this.#repeats) this.soon();
+        this.#repeats = false;
       } else if (this.#neededKib === undefined) this.#neededKib = kib;
       else if (kib > this.#neededKib + FILE_PAGES_MARGIN_KIB) this.#drop();
       this.#lookLater();
