@@ -1,6 +1,6 @@
 // Certificate files as operators and the config server replace them: each handshake gets a pair that fits.
 import { afterAll, expect, test } from "bun:test";
-import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, mkdtempSync, rmSync, utimesSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { testAuthority, testLeaf } from "../../test/support/test-pki.ts";
@@ -34,9 +34,12 @@ function contextsFor(wanted: TlsTerms, ...steps: readonly (() => void)[]): unkno
     return files.serverContextOf(wanted);
   });
 }
+let writtenSeconds = 0;
+/** Deno reports whole milliseconds, so two writes of a test could have the same time. */
 const write = (file: string, text: string) => (): void => {
   mkdirSync(join(place, "shop"), { recursive: true });
   writeFileSync(join(place, "shop", file), text);
+  utimesSync(join(place, "shop", file), ++writtenSeconds, writtenSeconds);
 };
 
 test("while a certificate is replaced and its key is not yet, the earlier pair serves", async () => {
