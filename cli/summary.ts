@@ -25,6 +25,7 @@ import {
   readSidecar,
   readTaskWorkload,
   readTcpRoute,
+  readTelemetry,
   readTlsRoute,
   readUdpRoute,
   readVirtualService,
@@ -69,6 +70,10 @@ export function summaryOf(doc: ResourceDocument): string {
     case "ProxyConfig": {
       const { selector, concurrency } = readProxyConfig(doc);
       return `${concurrency ? count(concurrency, "thread") : "a thread a core"} for ${selected(selector?.matchLabels)}`;
+    }
+    case "Telemetry": {
+      const { selector, ...signals } = readTelemetry(doc);
+      return `${Object.keys(signals).join(", ") || "nothing"} for ${selected(selector?.matchLabels)}`;
     }
     case "PeerAuthentication": {
       const { selector, mtls } = readPeerAuthentication(doc);

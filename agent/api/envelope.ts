@@ -31,7 +31,7 @@ export interface Envelope {
 /** Istio's and Gateway API's kinds that we will run and do not yet. */
 const NOT_YET: Readonly<Record<string, Readonly<Record<string, string>>>> = {
   "networking.istio.io": {},
-  "telemetry.istio.io": { Telemetry: "" },
+  "telemetry.istio.io": {},
   "extensions.istio.io": {},
   "gateway.networking.k8s.io": {},
 };

@@ -1,16 +1,9 @@
 // ironmesh.dev/v1 MeshConfig: what holds for the whole mesh, in the words of Istio's MeshConfig, which its users write into a ConfigMap or
 // an IstioOperator. https://istio.io/latest/docs/reference/config/istio.mesh.v1alpha1/
 import * as z from "zod";
-import { isPortText } from "./policy-values.ts";
-import {
-  across,
-  duration,
-  fields,
-  filledList,
-  nonEmpty,
-  port,
-  wildcardHost,
-} from "./schema-parts.ts";
+import { openTelemetryProvider } from "./otlp-provider.ts";
+import { providerService } from "./provider-service.ts";
+import { across, duration, fields, filledList, list, nonEmpty } from "./schema-parts.ts";
 
 /** As AuthorizationPolicy writes patterns, of names in any case. */
 const headerNames = filledList(
@@ -25,15 +18,7 @@ const BODY_BYTES_MAX = 1_048_576;
 
 /** What both forms of an outside authority have. */
 const authority = {
-  service: z
-    .string()
-    .check(across(serviceName))
-    .describe(
-      "The authority's service: `NAME.NAMESPACE.mesh`, `.svc.cluster.local` too, or the host of a ServiceEntry; `NAMESPACE/HOST` for a short name.",
-    ),
-  port: z
-    .union([port, z.string().refine(isPortText)], { error: "must be a port from 1 to 65535" })
-    .describe("Port of that service, as a number or, as Istio's examples have it, as text."),
+  ...providerService("authority"),
   timeout: duration
     .optional()
     .describe(
@@ -69,16 +54,13 @@ const authority = {
     .describe("Lets the authority see the request's body. Default: it sees none."),
 };
 
-function serviceName(text: string, report: (reason: string) => void): void {
-  const [host = "", namespace, more] = text.split("/").reverse();
-  const isHost = wildcardHost.safeParse(host).success && !host.startsWith("*");
-  if (!isHost || namespace === "" || more !== undefined)
-    report("must be a host name such as `opa.default.mesh`, or NAMESPACE/HOST");
-}
+const BY_OTLP = "write `opentelemetry`, with a collector that forwards to it";
 
 const extensionProvider = fields(
   {
-    name: nonEmpty.describe("What `provider.name` in an AuthorizationPolicy calls it."),
+    name: nonEmpty.describe(
+      "The name by which an AuthorizationPolicy or a Telemetry refers to it.",
+    ),
     envoyExtAuthzGrpc: fields(authority)
       .optional()
       .describe(
@@ -124,19 +106,26 @@ const extensionProvider = fields(
       .describe(
         "An authority that is asked by a request like the client's: 200 allows, 5xx is a failure, any other answer is what the client gets.",
       ),
+    opentelemetry: openTelemetryProvider.optional().describe("A collector that receives OTLP."),
   },
   {
-    notYet: Object.fromEntries(
-      ["zipkin", "datadog", "skywalking", "opentelemetry", "prometheus", "stackdriver"]
-        .concat("envoyFileAccessLog", "envoyHttpAls", "envoyTcpAls", "envoyOtelAls", "lightstep")
-        .map((name) => [name, ""]),
-    ),
+    notYet: {
+      zipkin: `${BY_OTLP}; \`propagation: [B3]\` gives apps Zipkin's headers`,
+      datadog: BY_OTLP,
+      skywalking: BY_OTLP,
+      stackdriver: BY_OTLP,
+      lightstep: BY_OTLP,
+      prometheus: "",
+      envoyHttpAls: "",
+      envoyTcpAls: "",
+      envoyFileAccessLog: "",
+      envoyOtelAls: "",
+    },
   },
 ).check(
-  across((given, report) => {
-    const forms = [given.envoyExtAuthzGrpc, given.envoyExtAuthzHttp];
-    if (forms.filter((form) => form !== undefined).length !== 1)
-      report("must have envoyExtAuthzGrpc or envoyExtAuthzHttp, and only one");
+  across(({ name: _, ...forms }, report) => {
+    if (Object.keys(forms).length !== 1)
+      report("must have exactly one kind of provider, such as envoyExtAuthzGrpc or opentelemetry");
   }),
 );
 
@@ -188,12 +177,26 @@ export const meshConfigSpec = fields(
         }),
       )
       .optional()
-      .describe("Outside authorities that AuthorizationPolicies of action CUSTOM ask."),
+      .describe(
+        "Outside authorities for AuthorizationPolicies of action CUSTOM, and receivers of telemetry.",
+      ),
+    defaultProviders: fields(
+      {
+        tracing: list(nonEmpty)
+          .max(1, { error: "must name one provider: let its collector forward to the others" })
+          .optional()
+          .describe("An `opentelemetry` provider. With it, all workloads are traced."),
+      },
+      { notYet: { metrics: "", accessLogging: "" } },
+    )
+      .optional()
+      .describe("Providers for workloads whose Telemetry resources name none."),
   },
   {
     notYet: {
-      defaultConfig: "write numTrustedProxies into the Workload behind the proxies",
-      defaultProviders: "",
+      defaultConfig:
+        "write numTrustedProxies into the Workload behind the proxies, and tracing into a Telemetry",
+      enableTracing: "remove it; a Telemetry or `defaultProviders.tracing` turns tracing on",
       accessLogFile: `start agents with \`--access-log on\``,
       connectTimeout: "write connectionPool.tcp.connectTimeout into a DestinationRule",
       trustDomain: "start the config server with `--trust-domain`",

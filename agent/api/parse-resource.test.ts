@@ -75,8 +75,8 @@ test("what Istio has and we do not yet is refused by its path", () => {
   expect(workload({ process: { mesosTask: "x" } })).toEqual([
     "spec.process.mesosTask is not supported yet: write a TaskWorkload (docs/platforms.md)",
   ]);
-  expect(complaints(resource("telemetry.istio.io/v1", "Telemetry", {}))).toEqual([
-    "kind Telemetry is not supported yet",
+  expect(complaints(resource("telemetry.istio.io/v1", "Telemetry", { targetRefs: [] }))).toEqual([
+    "spec.targetRefs is not supported yet: write the labels of the Workload as selector",
   ]);
 });
 

@@ -30,6 +30,7 @@ import { UNIT_BYTES_MAX } from "./session.ts";
 import { sidecarSpec } from "./sidecar.ts";
 import { SYSTEM_NAMESPACE } from "./spiffe.ts";
 import { taskWorkloadSpec } from "./task-workload.ts";
+import { telemetrySpec } from "./telemetry.ts";
 import { virtualServiceSpec } from "./virtual-service.ts";
 import { workloadSpec } from "./workload.ts";
 import { workloadGroupSpec } from "./workload-group.ts";
@@ -46,6 +47,7 @@ export const SPEC_SCHEMAS: Readonly<Record<Kind, z.ZodType>> = {
   PeerAuthentication: peerAuthenticationSpec,
   RequestAuthentication: requestAuthenticationSpec,
   AuthorizationPolicy: authorizationPolicySpec,
+  Telemetry: telemetrySpec,
   RateLimit: rateLimitSpec,
   ConcurrencyLimit: concurrencyLimitSpec,
   Rollout: rolloutSpec,

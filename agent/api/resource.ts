@@ -19,6 +19,7 @@ import type { ServiceEntrySpec, WorkloadEntrySpec } from "./service-entry.ts";
 import type { ResourceDocument } from "./session.ts";
 import type { SidecarSpec } from "./sidecar.ts";
 import type { TaskWorkloadSpec } from "./task-workload.ts";
+import type { TelemetrySpec } from "./telemetry.ts";
 import type { VirtualServiceSpec } from "./virtual-service.ts";
 import type { WorkloadSpec, WrittenWorkloadSpec } from "./workload.ts";
 import type { WorkloadGroupSpec } from "./workload-group.ts";
@@ -35,6 +36,7 @@ export interface SpecOfKind {
   PeerAuthentication: PeerAuthenticationSpec;
   RequestAuthentication: RequestAuthenticationSpec;
   AuthorizationPolicy: AuthorizationPolicySpec;
+  Telemetry: TelemetrySpec;
   RateLimit: RateLimitSpec;
   ConcurrencyLimit: ConcurrencyLimitSpec;
   Rollout: RolloutSpec;
@@ -90,6 +92,12 @@ export const KINDS: Readonly<Record<Kind, KindInfo>> = {
   PeerAuthentication: { ...SECURITY, plural: "peerauthentications", shortNames: ["pa"] },
   RequestAuthentication: { ...SECURITY, plural: "requestauthentications", shortNames: ["ra"] },
   AuthorizationPolicy: { ...SECURITY, plural: "authorizationpolicies", shortNames: ["ap"] },
+  Telemetry: {
+    group: "telemetry.istio.io",
+    versions: ["v1", "v1alpha1"],
+    plural: "telemetries",
+    shortNames: [],
+  },
   RateLimit: { ...OURS, plural: "ratelimits", shortNames: ["rl"] },
   ConcurrencyLimit: { ...OURS, plural: "concurrencylimits", shortNames: ["cl"] },
   Rollout: { ...OURS, plural: "rollouts", shortNames: ["ro"] },
@@ -143,6 +151,7 @@ export const KIND_NAMES: readonly Kind[] = [
   "PeerAuthentication",
   "RequestAuthentication",
   "AuthorizationPolicy",
+  "Telemetry",
   "RateLimit",
   "ConcurrencyLimit",
   "Rollout",
@@ -217,6 +226,7 @@ export const readRequestAuthentication = (doc: ResourceDocument) =>
 export const readAuthorizationPolicy = (doc: ResourceDocument) =>
   specOf(doc, "AuthorizationPolicy");
 export const readConcurrencyLimit = (doc: ResourceDocument) => specOf(doc, "ConcurrencyLimit");
+export const readTelemetry = (doc: ResourceDocument) => specOf(doc, "Telemetry");
 export const readRollout = (doc: ResourceDocument) => specOf(doc, "Rollout");
 export const readRateLimit = (doc: ResourceDocument) => specOf(doc, "RateLimit");
 export const readMeshConfig = (doc: ResourceDocument) => specOf(doc, "MeshConfig");

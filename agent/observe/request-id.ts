@@ -1,6 +1,5 @@
 // Gives a request that carries none an x-request-id (a random UUID, RFC 9562). It is written into a template whose hexadecimal digits are
-// replaced in place: no strings, no allocation. No trace is started here: an app's sampler obeys the flag of a `traceparent` that it is sent,
-// and the mesh exports no spans that would be the trace's beginning.
+// replaced in place: no strings, no allocation. Traces begin in proxy/telemetry/tracer.ts, and only where a Telemetry asks for them.
 import { bytesOf, readLatin1 } from "../base/bytes.ts";
 import type { Random } from "../base/clock.ts";
 

@@ -10,6 +10,7 @@ import { BATCH_BYTES, IoBatch, RECEIVES_MAX, type Receiver } from "./io-batch.ts
 import type { LoopDescriptors } from "./left-behind.ts";
 import {
   CLOCK_MONOTONIC,
+  CLOCK_REALTIME,
   EPOLL_CTL_ADD,
   EPOLL_CTL_DEL,
   EPOLLET,
@@ -151,8 +152,8 @@ export class Loop implements Clock {
     return this.#now;
   }
   /** CLOCK_MONOTONIC: one for the whole machine. */
-  #kernelMs(): number {
-    this.libc.clock_gettime(CLOCK_MONOTONIC, this.at(ARGUMENTS_AT));
+  #kernelMs(clock = CLOCK_MONOTONIC): number {
+    this.libc.clock_gettime(clock, this.at(ARGUMENTS_AT));
     const { words } = this.arena;
     const word = ARGUMENTS_AT >> 2;
     return ((words[word] as number) >>> 0) * 1_000 + (words[word + 2] as number) / 1_000_000;
@@ -162,6 +163,10 @@ export class Loop implements Clock {
   }
   wallMs(): number {
     return Date.now();
+  }
+  /** As wallMs(), with a fraction: spans of less than a millisecond must nest with those of apps. */
+  preciseWallMs(): number {
+    return this.#kernelMs(CLOCK_REALTIME);
   }
   /** Address of an arena offset, for FFI. */
   at(offset: number): number {

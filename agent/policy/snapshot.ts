@@ -13,6 +13,7 @@ import type { GatewayDatagrams, GatewayPort } from "./gateway-ports.ts";
 import type { Labels } from "./labels.ts";
 import type { PackedTable } from "./packed-table.ts";
 import type { HttpRoute, Rollout, TcpRoute } from "./routing.ts";
+import type { Telemetry } from "./telemetry.ts";
 import type { TokenRule } from "./token-rules.ts";
 
 export interface Snapshot {
@@ -75,6 +76,8 @@ export interface HostView extends Sight {
   readonly addresses: readonly string[];
   /** Where another program listens than the workload that declared the port (base/place.ts). Seen by the agent, not compiled; absent: nowhere. */
   readonly taken?: readonly string[] | undefined;
+  /** For programs of no workload. Absent: no resource asks for any. */
+  readonly telemetry?: Telemetry | undefined;
 }
 
 /** What a client sees of the mesh. */
@@ -113,6 +116,8 @@ export interface LocalWorkload extends Sight {
   readonly concurrencyLimit?: ConcurrencyLimit | undefined;
   /** Absent: its app is always ready. */
   readonly probe?: ReadinessProbe | undefined;
+  /** Absent: no resource asks for any. */
+  readonly telemetry?: Telemetry | undefined;
 }
 
 /** An address and port at which a workload alone finds some services (Sidecar: `egress[].bind`). */

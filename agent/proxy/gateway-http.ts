@@ -13,6 +13,7 @@ import {
 } from "../policy/gateway-ports.ts";
 import type { Caller, RequestView } from "../policy/request-view.ts";
 import type { HeaderField, HttpRoute } from "../policy/routing.ts";
+import type { Tracing } from "../policy/telemetry.ts";
 import { fieldBytes } from "../policy/tokens/token-output.ts";
 import type { RequestHead } from "../protocol/http1/head.ts";
 import { Admission } from "./admission.ts";
@@ -171,6 +172,10 @@ export class GatewayRole implements HttpRole {
   /** Its client may find what it wants on a new connection. */
   get #gone(): Failure {
     return this.#isByTls ? FAILURES.misdirected : FAILURES.no_route;
+  }
+
+  get tracing(): Tracing | undefined {
+    return this.#served?.client.telemetry?.tracing?.client;
   }
 
   get takesGrpcWeb(): boolean {

@@ -3,6 +3,7 @@ import { concat } from "../base/bytes.ts";
 import type { Stream } from "../base/net.ts";
 import { RequestFamily } from "../observe/request-metrics.ts";
 import type { Caller, RequestView } from "../policy/request-view.ts";
+import type { Tracing } from "../policy/telemetry.ts";
 import { fieldBytes } from "../policy/tokens/token-output.ts";
 import type { RequestHead } from "../protocol/http1/head.ts";
 import { Admission } from "./admission.ts";
@@ -163,6 +164,10 @@ class InboundRole implements HttpRole {
     }
     const fields = isForwarded ? forwarded : own;
     return added === undefined ? fields : concat([fields, added.bytes]);
+  }
+
+  get tracing(): Tracing | undefined {
+    return this.#admission && this.#inbound.workload.telemetry?.tracing?.server;
   }
 
   get takesGrpcWeb(): boolean {

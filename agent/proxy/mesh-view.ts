@@ -17,6 +17,7 @@ import type { Destination, HttpRoute } from "../policy/routing.ts";
 import { hostOf, type ServiceAt } from "../policy/service-names.ts";
 import { type EgressListener, hiddenKey, type Sight, type Snapshot } from "../policy/snapshot.ts";
 import { type InboundAt, Tables } from "../policy/tables.ts";
+import type { Telemetry } from "../policy/telemetry.ts";
 import { RolloutGuard, type VersionCount } from "../resilience/rollout-guard.ts";
 import { clusterView } from "./cluster-view.ts";
 import { NO_WORKLOAD } from "./connection/callers.ts";
@@ -257,6 +258,7 @@ export class ClientView {
   readonly workload: number | undefined;
   readonly identity: string;
   readonly party: Party;
+  readonly telemetry: Telemetry | undefined;
   readonly outboundPort: number | undefined;
   /** What logs call its processes. */
   readonly name: string;
@@ -275,6 +277,7 @@ export class ClientView {
     this.#sight = local ?? mesh.snapshot.host;
     this.#listeners = local?.listeners;
     this.workload = workload;
+    this.telemetry = (local ?? mesh.snapshot.host).telemetry;
     this.identity = local?.identity ?? mesh.snapshot.host.identity;
     this.outboundPort = local?.outboundPort;
     this.name = local === undefined ? NO_WORKLOAD : `workload ${local.namespace}/${local.name}`;

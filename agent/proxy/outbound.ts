@@ -2,6 +2,7 @@
 import type { OriginalDestination, Stream } from "../base/net.ts";
 import type { RequestFamily } from "../observe/request-metrics.ts";
 import type { Protocol, ServicePort } from "../policy/snapshot.ts";
+import type { Tracing } from "../policy/telemetry.ts";
 import type { RequestHead } from "../protocol/http1/head.ts";
 import { detectProtocol, type TakeOver } from "./connection/detection.ts";
 import { type Destined, destinedFor, entersDirectly, serviceOf } from "./destined.ts";
@@ -114,6 +115,10 @@ class OutboundRole implements HttpRole {
 
   fieldsFor(): Uint8Array {
     return NO_IDENTITY;
+  }
+
+  get tracing(): Tracing | undefined {
+    return this.#client.telemetry?.tracing?.client;
   }
 
   get takesGrpcWeb(): boolean {

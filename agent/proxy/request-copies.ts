@@ -45,13 +45,13 @@ export class RequestCopies {
   #serve(copy: RequestCopy, client: ClientView, plan: ForwardPlan): void {
     const context = this.#context;
     if (context.claimRoom(callerOfProgram(context.shares, client)))
-      new HttpConnection(copy, roleFor(plan), context);
+      new HttpConnection(copy, unreportedRole(plan), context);
     else copy.drop();
   }
 }
 
-/** As in Istio, the caller's agent reports no copies: their failures are not its caller's. */
-const roleFor = (plan: ForwardPlan): HttpRole => ({
+/** For requests of the agent's own. As in Istio, the caller's agent reports no copies: their failures are not its caller's. */
+export const unreportedRole = (plan: ForwardPlan): HttpRole => ({
   decide: () => plan,
   fieldsFor: () => NO_FIELDS,
   mayStay: () => false,

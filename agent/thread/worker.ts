@@ -61,6 +61,7 @@ import { LookupsWhenUsed } from "./lookups-when-used.ts";
 import { Moving } from "./moving.ts";
 import { startNames, type ThreadNames } from "./names.ts";
 import { Sharing } from "./sharing.ts";
+import { TelemetryWhenDeclared } from "./telemetry-when-declared.ts";
 import { ThreadUpkeep } from "./upkeep.ts";
 
 declare const self: {
@@ -255,10 +256,11 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
   const held = config.holdsCalls ? holdCalls(loop, plane, config.containerPort, bug) : undefined;
   const { dns } = config;
   const names = dns && startNames(loop, store, network, Object.assign(config, { dns }));
+  const telemetry = new TelemetryWhenDeclared(loop, plane);
   const drain = drainOf(
     plane,
     { loop, streams, opaque, meshTls, mover },
-    { sets, names, datagrams, held },
+    { sets, names, datagrams, held, telemetry },
   );
   const sharing = new Sharing({
     ...{ loop, plane, streams, sets, calls, tell },
@@ -282,6 +284,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
   const serve = (snapshot: Snapshot): void => {
     loop.events = Number.POSITIVE_INFINITY; // what came before it is garbage now
     plane.swap(snapshot);
+    telemetry.follow(snapshot);
     if (plane.isReplaced) return; // its listeners are the successor's
     names?.follow(namesOf(snapshot));
     const workloads = snapshot.workloads.map(({ outboundPort: port, namespace, name }) => ({
@@ -493,10 +496,12 @@ function drainOf(
     names,
     datagrams,
     held,
+    telemetry,
   }: {
     readonly sets: ListenerSets;
     readonly names: ThreadNames | undefined;
     readonly datagrams: DatagramsWhenDeclared;
+    readonly telemetry: TelemetryWhenDeclared;
     readonly held: { close(): void } | undefined;
   },
 ) {
@@ -521,7 +526,7 @@ function drainOf(
       names?.giveAway();
     },
     look(): void {
-      if (state !== "draining" || plane.openConnections > 0) return;
+      if (state !== "draining" || !telemetry.finish() || plane.openConnections > 0) return;
       if (loop.leftovers > 0 || !streams.isDrained || !opaque.isDrained || !mover.isDrained) return;
       if (meshTls.handshakes > 0 && !streams.hasWaited) return;
       state = "drained";

@@ -88,6 +88,12 @@ const CASES: readonly (readonly [Kind, string, string?])[] = [
   ["PeerAuthentication", "{mtls: {mode: STRICT}}"],
   ["RateLimit", "{limits: [{name: a, requests: 5, per: 1s}]}"],
   ["ConcurrencyLimit", "{maxRequests: 5}"],
+  ["Telemetry", "{tracing: [{customTags: {a: {header: {name: a}}}}]}"],
+  [
+    "Telemetry",
+    "{tracing: [{customTags: {a: {environment: {name: A}}}}]}",
+    "spec.tracing[0].customTags",
+  ],
   [
     "ReferenceGrant",
     '{from: [{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: bank}], to: [{group: "", kind: Service}]}',

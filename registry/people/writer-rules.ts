@@ -35,6 +35,12 @@ const RULES: { readonly [K in Kind]?: Rule<K> } = {
   RateLimit: anything,
   ConcurrencyLimit: anything,
   ReferenceGrant: anything,
+  Telemetry: ({ tracing = [] }) =>
+    tracing.flatMap(({ customTags = {} }, i): Excess[] =>
+      Object.values(customTags).some(({ environment }) => environment !== undefined)
+        ? [[`spec.tracing[${i}].customTags`, "read the environment of agents: write `literal`"]]
+        : [],
+    ),
   VirtualService: virtualServiceExcesses,
   HTTPRoute: attachedRouteExcesses,
   GRPCRoute: attachedRouteExcesses,

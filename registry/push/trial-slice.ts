@@ -33,7 +33,7 @@ export const ROUTING: ReadonlySet<string> = new Set([
 /** Kinds that apply to the Workloads they select. */
 export const GUARDING: ReadonlySet<string> = new Set([
   ...["AuthorizationPolicy", "PeerAuthentication", "RequestAuthentication"],
-  ...["RateLimit", "ConcurrencyLimit", "ProxyConfig"],
+  ...["RateLimit", "ConcurrencyLimit", "ProxyConfig", "Telemetry"],
 ]);
 /** Kinds that agents receive only as Workloads or as endpoints. */
 const MEMBERS: ReadonlySet<string> = new Set([

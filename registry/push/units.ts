@@ -402,6 +402,7 @@ export function scopeOf(document: ResourceDocument, rootNamespace: string): Scop
       return { is: "hosts", hosts: new Set() };
     case "Sidecar":
     case "ProxyConfig":
+    case "Telemetry":
     case "PeerAuthentication":
     case "RateLimit":
     case "ConcurrencyLimit":

@@ -74,6 +74,12 @@ const WARNED: Readonly<Record<string, readonly [path: string, says: string]>> = 
 /** Documents stand alone, so what they name is missing. */
 const ALONE = /: there is none$|there is no such service|is in no `extensionProviders`/;
 
+/** Sections of a Telemetry that are refused by name. */
+const notYetIn = (text: string): string[] =>
+  ["metrics", "accessLogging"].flatMap((name) =>
+    text.includes(`\n  ${name}:`) ? `spec.${name}` : [],
+  );
+
 interface Validated {
   readonly isValid: boolean;
   readonly problems: readonly Problem[];
@@ -94,8 +100,7 @@ test("each document is accepted, or refused for a reason of Istio's own", async 
     const problems = await validate(text);
     const paths = problems.map(([path]) => path);
     const [warned, says = ""] = WARNED[title] ?? [];
-    const isTelemetry = title.startsWith("Telemetry ");
-    const expected = isTelemetry ? ["kind"] : Object.keys(REFUSED[title] ?? {});
+    const expected = [...Object.keys(REFUSED[title] ?? {}), ...notYetIn(text)];
     expect([title, ...paths]).toEqual([title, ...(warned === undefined ? expected : [warned])]);
     if (warned !== undefined) expect(problems[0]?.[1]).toContain(says);
   }
@@ -103,7 +108,7 @@ test("each document is accepted, or refused for a reason of Istio's own", async 
 
 test("agents compile each document that is accepted, and warn only of what is missing around it", () => {
   const others = USER_DOCUMENTS.filter(
-    ({ title }) => !(title in REFUSED || title in WARNED || title.startsWith("Telemetry ")),
+    ({ title, text }) => !(title in REFUSED || title in WARNED || notYetIn(text).length > 0),
   );
   for (const { title, text } of others) {
     const unexpected = compileDocuments(text).problems.filter(({ reason }) => !ALONE.test(reason));

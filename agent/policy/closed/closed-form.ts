@@ -138,6 +138,7 @@ function closeRouting(
     case "BackendTLSPolicy":
       reader.read(spec, place);
       return reader.count === 0 ? document : { ...document, spec: closedBackendTls(spec) };
+    case "Telemetry":
     case "Rollout":
       reader.read(spec, place);
       return reader.count === 0 ? document : undefined;

@@ -323,6 +323,13 @@ const LATER: Fields = {
   }),
 };
 
+/** A set of its own: agents that announce LATER do not know these. */
+const TELEMETRY: Fields = {
+  ...under("Telemetry", { selector: "mapping", tracing: "list" }),
+  "MeshConfig.defaultProviders.tracing": "list",
+  "MeshConfig.extensionProviders.opentelemetry": "mapping",
+};
+
 const KINDS_OF_EVERY_AGENT = [
   ...["VirtualService", "DestinationRule", "ServiceEntry", "WorkloadEntry"].flatMap((kind) =>
     ["v1", "v1beta1", "v1alpha3"].map((version) => `networking.istio.io/${version}/${kind}`),
@@ -363,13 +370,20 @@ const KINDS_SINCE = [
   "ironmesh.dev/v1/TaskWorkload",
   "security.istio.io/v1/RequestAuthentication",
   "security.istio.io/v1beta1/RequestAuthentication",
+  "telemetry.istio.io/v1/Telemetry",
+  "telemetry.istio.io/v1alpha1/Telemetry",
 ];
 /** Kinds and fields that this version enforces and 0.1.0 does not. */
-export const ENFORCED_SINCE: readonly string[] = [...KINDS_SINCE, ...wordsOf(LATER)];
+export const ENFORCED_SINCE: readonly string[] = [
+  ...KINDS_SINCE,
+  ...wordsOf(LATER),
+  ...wordsOf(TELEMETRY),
+];
 
 /** Fields that are announced as one word, because a hello holds 256. The set of a released version never changes: later fields get one of their own. */
 export const FIELD_SETS: ReadonlyMap<string, readonly string[]> = new Map([
   ["fields@0.2.0", wordsOf(LATER)],
+  ["fields@telemetry", wordsOf(TELEMETRY)],
 ]);
 
 /** What an agent of this version says in its hello. */
@@ -381,5 +395,5 @@ export const ANNOUNCED: readonly string[] = [
 
 /** By `KIND.FIELD`: the form of its value, or its words. */
 export const FIELDS: ReadonlyMap<string, FormName | readonly string[]> = new Map(
-  Object.entries({ ...FIRST, ...LATER }),
+  Object.entries({ ...FIRST, ...LATER, ...TELEMETRY }),
 );

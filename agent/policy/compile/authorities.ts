@@ -16,13 +16,14 @@ export type Authorities = ReadonlyMap<string, Authority>;
 /** Those whose service can be asked; why another cannot is in `problems`. */
 export function compileAuthorities(
   sources: Sources,
-  mesh: Mesh,
+  mesh: ProviderMesh,
   problems: ProblemList,
 ): Authorities {
   const [config] = sources.MeshConfig;
   const found = new Map<string, Authority>();
   config?.spec.extensionProviders?.forEach((provider, i) => {
     const authority = compileAuthority(provider, config.namespace, mesh);
+    if (authority === undefined) return;
     if (typeof authority !== "string") found.set(provider.name, authority);
     else
       problems.warn(
@@ -33,12 +34,16 @@ export function compileAuthorities(
   });
   for (const { title, spec } of sources.AuthorizationPolicy) {
     const name = spec.provider?.name;
-    if (name !== undefined && !config?.spec.extensionProviders?.some((one) => one.name === name))
-      problems.warn(
-        title,
-        "spec.provider.name",
-        `${JSON.stringify(name)} is in no \`extensionProviders\` of the MeshConfig, so what the rules match is refused`,
-      );
+    const named = config?.spec.extensionProviders?.find((one) => one.name === name);
+    if (name === undefined || named?.envoyExtAuthzGrpc || named?.envoyExtAuthzHttp) continue;
+    const reason = named
+      ? "is no outside authority"
+      : "is in no `extensionProviders` of the MeshConfig";
+    problems.warn(
+      title,
+      "spec.provider.name",
+      `${JSON.stringify(name)} ${reason}, so what the rules match is refused`,
+    );
   }
   return found;
 }
@@ -78,21 +83,21 @@ export function withoutLoops(
   return { ...authorization, outside: spared };
 }
 
-interface Mesh {
+export interface ProviderMesh {
   readonly services: readonly ServiceSource[];
   readonly hosts: HostBook;
 }
 
-/** Or why it cannot be asked. */
+/** Or why it cannot be asked. Undefined: the provider is of another kind. */
 function compileAuthority(
   provider: ExtensionProviderSpec,
   ownNamespace: string,
-  mesh: Mesh,
-): Authority | string {
+  mesh: ProviderMesh,
+): Authority | string | undefined {
   const { name, envoyExtAuthzGrpc: grpc, envoyExtAuthzHttp: http } = provider;
   const spec = grpc ?? http;
-  if (spec === undefined) return "is no authority that this version knows";
-  const found = findPort(spec, ownNamespace, mesh, grpc !== undefined);
+  if (spec === undefined) return undefined;
+  const found = findProviderPort(spec, ownNamespace, mesh, grpc !== undefined);
   if (typeof found === "string") return found;
   const timeout = parseDuration(spec.timeout ?? "");
   const common = {
@@ -123,10 +128,11 @@ const bodyOf = ({
 
 type Place = Pick<Authority, "host" | "address" | "port">;
 
-function findPort(
+/** The port that a provider names, or why agents cannot call it. */
+export function findProviderPort(
   spec: { readonly service: string; readonly port: number | string },
   ownNamespace: string,
-  { services, hosts }: Mesh,
+  { services, hosts }: ProviderMesh,
   isGrpc: boolean,
 ): Place | string {
   const [written = "", namespace = ownNamespace] = spec.service.split("/").reverse();

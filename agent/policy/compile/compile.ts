@@ -45,6 +45,7 @@ import { Routes } from "./routes.ts";
 import { collectServices, type PortSource, type ServiceSource } from "./services.ts";
 import { markUnseen, Sights } from "./sight.ts";
 import { ProblemList, type Sources, sortSources } from "./sources.ts";
+import { Telemetries } from "./telemetry.ts";
 import { compileUdpGateways } from "./udp-gateways.ts";
 import { compileWorkloads, localWorkloads, mtlsOf } from "./workloads.ts";
 
@@ -216,9 +217,11 @@ export function compile(input: CompileInput): Compiled {
   const udpGateways = compileUdpGateways(gatewaysDeps);
   const sights = new Sights(sources.Sidecar, services, hosts, rootNamespace, problems);
   const hostSight = sights.of({ namespace: COMMON_NAMESPACE, labels: {} });
+  const telemetries = new Telemetries(sources, { services, hosts, rootNamespace }, problems);
   const seeing = workloads.map((workload) => ({
     ...workload,
     ...sights.of(workload),
+    ...telemetries.of(workload),
     ...listenersOf(workload, sights, problems),
     ports: withIngress(workload, sights.sidecarOf(workload), {
       mtlsOf: (port) =>
@@ -238,7 +241,12 @@ export function compile(input: CompileInput): Compiled {
       epoch: input.epoch,
       version: input.version,
       trustDomain,
-      host: { ...host, identity: hostIdentity(trustDomain, host.name), ...hostSight },
+      host: {
+        ...host,
+        identity: hostIdentity(trustDomain, host.name),
+        ...hostSight,
+        ...telemetries.of(),
+      },
       workloads: seeing,
       ...(gateways.length === 0 ? {} : { gateways }),
       ...(udpGateways.length === 0 ? {} : { udpGateways }),

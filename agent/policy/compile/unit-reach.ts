@@ -44,7 +44,7 @@ export function reachOf(body: UnitBody, context?: ReachContext): Reach {
 /** They change only workloads of this host. */
 const POLICIES = [
   ...["AuthorizationPolicy", "RequestAuthentication", "RateLimit", "ConcurrencyLimit"],
-  ...["ProxyConfig", "WorkloadEntry"],
+  ...["ProxyConfig", "Telemetry", "WorkloadEntry"],
 ];
 /** They change only this host's workloads and gateways, and the services that they name. A ReferenceGrant may cover services without naming them. */
 const NAMING = ["Workload", "Rollout", "GatewayClass", "ListenerSet", "BackendTLSPolicy"];

@@ -80,6 +80,11 @@ export class ProtobufReader {
     return this.#bytes.subarray(this.#start, Math.max(this.#start, this.#stop));
   }
 
+  /** The 8 bytes of the field at hand, which must be a fixed64 or a double. */
+  fixed64(): Uint8Array {
+    return this.#bytes.subarray(this.#at - 8, this.#at);
+  }
+
   text(): string {
     try {
       return decoder.decode(this.content());

@@ -20,6 +20,7 @@ import { type KeptView, keptView } from "./head-view.ts";
 import type { HeldRequest } from "./held-request.ts";
 import { Place } from "./place.ts";
 import type { RequestContext } from "./request-context.ts";
+import type { RequestTrace } from "./request-trace.ts";
 import { type Receiver, ResponseWriter } from "./response-writer.ts";
 import {
   answerOf,
@@ -80,6 +81,8 @@ export class Exchange implements Due, Asker {
   held: HeldRequest | undefined;
   /** Kept for the access log, when it is on. */
   entry: RequestEntry | undefined;
+  /** Undefined: the request is not traced, or has ended. */
+  trace: RequestTrace | undefined;
   /** Kept if the request asks for a tunnel. */
   upgrade: KeptView | undefined;
   isHead = false;
@@ -125,6 +128,7 @@ export class Exchange implements Due, Asker {
     this.plan = undefined;
     this.held = undefined;
     this.entry = undefined;
+    this.trace = undefined;
     this.upgrade = undefined;
     this.tries.target = undefined;
     this.response.clear();
@@ -220,7 +224,7 @@ export class Exchange implements Due, Asker {
     const { web } = this.grpc;
     const fields = web === undefined ? identityFields : web.fieldsWith(identityFields, head);
     const until = web?.isText === true ? headEnd : stop; // its body is written anew
-    const cut = sender.placeRequest(head, fields, plan, bytes, headEnd, until, room);
+    const cut = sender.placeRequest(head, fields, plan, bytes, headEnd, until, room, this.trace);
     if (cut < 0) {
       this.connection.refuse(FAILURES.head_too_long);
       return;

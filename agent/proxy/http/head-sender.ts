@@ -11,6 +11,7 @@ import {
 } from "../../protocol/http1/edit.ts";
 import type { RequestHead, ResponseHead } from "../../protocol/http1/head.ts";
 import { FieldTail } from "./field-tail.ts";
+import type { RequestTrace } from "./request-trace.ts";
 import { rewriteOf } from "./rewrite.ts";
 import { SCHEME_NAME, takesScheme } from "./scheme-field.ts";
 import type { FieldPlan, ForwardPlan } from "./traffic-plan.ts";
@@ -53,8 +54,10 @@ export class HeadSender {
     headEnd: number,
     stop: number,
     limit: number,
+    trace?: RequestTrace,
   ): number {
     const tail = this.#requestTail(head, identityFields, plan.request);
+    trace?.propagate(head, plan, tail, this);
     if (head.find(SCHEME_NAME) >= 0 && !takesScheme(plan)) head.drop(SCHEME_NAME);
     if (tail.isFull) return -1;
     const rewrite = plan.rewrite === undefined ? undefined : rewriteOf(plan.rewrite, plan, head);

@@ -168,7 +168,9 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
     }
     this.#state = body.isDone ? "answering" : "body";
     const decision = this.#role.decide(head, exchange.held?.decision, this.#stream);
-    const { client } = this.#role;
+    const { client, tracing } = this.#role;
+    if (tracing !== undefined && decision.is !== "held")
+      exchange.trace = this.context.tracer?.begin(tracing, head, this.#activeMs - exchange.startMs);
     if (client !== undefined && !this.context.attribute(this, client)) this.#refuseClient(exchange);
     else if (decision.is === "answer") exchange.answer(decision);
     else if (decision.is === "held") {
@@ -292,6 +294,7 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
     const exchange = this.#exchange;
     if (this.#state === "closed" || exchange === undefined) return;
     this.#activeMs = this.context.nowMs();
+    exchange.trace?.responding();
     if (!exchange.response.send(this.#stream, bytes, start, end)) exchange.pauseResponse();
   }
 

@@ -3,6 +3,7 @@
 import type { Stream } from "../../base/net.ts";
 import type { RequestFamily } from "../../observe/request-metrics.ts";
 import type { RequestView } from "../../policy/request-view.ts";
+import type { Tracing } from "../../policy/telemetry.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import type { Peers } from "./access-record.ts";
 import type { Exchange } from "./exchange.ts";
@@ -16,6 +17,8 @@ export interface HttpRole {
   decide(head: RequestHead, held: Held | undefined, from: Stream): ForwardPlan | LocalAnswer | Held;
   /** Network of the client that trusted proxies name for the request that was decided last. Undefined: the connection is its caller's own. */
   readonly client?: string | undefined;
+  /** By the snapshot that decided last. Undefined: its requests are not traced. */
+  readonly tracing?: Tracing | undefined;
   /** For clients that speak HTTP/2, where it differs. */
   readonly forHttp2?: HttpRole;
   /** Calls in gRPC-Web go on as gRPC. */

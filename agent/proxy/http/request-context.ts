@@ -8,6 +8,7 @@ import { ThreadContext } from "../connection/thread-context.ts";
 import { LoggedIn } from "./connection-login.ts";
 import { HeadSender } from "./head-sender.ts";
 import { HeadView } from "./head-view.ts";
+import type { RequestTracer } from "./request-trace.ts";
 
 const HELD_BYTES_MAX = 67_108_864;
 
@@ -18,6 +19,8 @@ export class RequestContext extends ThreadContext {
   readonly loggedIn = new LoggedIn();
   /** By the snapshot that stands. */
   pathNormalization: PathNormalization | undefined;
+  /** Undefined until a snapshot asks for traces. */
+  tracer: RequestTracer | undefined;
   /** For requests that wait for an answer from elsewhere. */
   readonly roomForRequests: SharedRoom;
   /** For their bytes, with bodies that an outside authority wants to see. */

@@ -1,4 +1,4 @@
-// The end of every request, inbound and outbound. Only this file reports requests to metrics and access log.
+// The end of every request, inbound and outbound. Only this file reports requests to metrics, traces and access log.
 import type { Stream } from "../../base/net.ts";
 import { isFailed, requestRecord } from "./access-record.ts";
 import type { Exchange } from "./exchange.ts";
@@ -12,6 +12,8 @@ export function endRequest(
   downstream: Stream,
   { recentMs: nowMs, deps: { accessLog, clock, metrics } }: HttpContext,
 ): void {
+  exchange.trace?.end(exchange, downstream);
+  exchange.trace = undefined;
   const family = role.familyOf(exchange);
   if (family === undefined) return;
   family.record(

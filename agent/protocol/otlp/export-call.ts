@@ -1,0 +1,117 @@
+// One export call of OTLP, written as HTTP/1.1, and the meaning of its response. The data path turns it into HTTP/2 where the port says so.
+// https://opentelemetry.io/docs/specs/otlp/
+import { bytesOf, concat } from "../../base/bytes.ts";
+import { EDIT_ROOM } from "../../base/net.ts";
+import { ProtobufReader } from "../ext-authz/protobuf-reader.ts";
+import { type Reply, readReply } from "../ext-authz/reply.ts";
+import { grpcStatusOfHttp } from "../grpc.ts";
+import type { ResponseHead } from "../http1/head.ts";
+import { otlpJson, type Signal } from "./otlp-json.ts";
+
+export interface ExportTarget {
+  readonly host: string;
+  readonly form: "grpc" | "protobuf" | "json";
+  readonly path?: string | undefined;
+  readonly headers: readonly (readonly [name: string, value: string])[];
+  readonly timeoutMs: number;
+}
+
+export type ExportOutcome =
+  /** `rejected`: items that the collector refused by a partial success. They must not be sent again. */
+  | { readonly is: "accepted"; readonly rejected: number }
+  /** `afterMs`: as Retry-After asks; 0 without it. */
+  | { readonly is: "retry"; readonly reason: string; readonly afterMs: number }
+  | { readonly is: "refused"; readonly reason: string };
+
+const SERVICES = {
+  traces: "trace.v1.TraceService",
+  metrics: "metrics.v1.MetricsService",
+  logs: "logs.v1.LogsService",
+} as const;
+const TYPES = {
+  grpc: "application/grpc",
+  protobuf: "application/x-protobuf",
+  json: "application/json",
+} as const;
+/** Not sampled, so the collector's own agent makes no span of an export, which would cause the next export. */
+const UNSAMPLED = "00-00000000000000000000000000000001-0000000000000001-00";
+const PREFIX_BYTES = 5;
+
+const RETRIED_STATUSES = [429, 502, 503, 504];
+/** CANCELLED, DEADLINE_EXCEEDED, ABORTED, OUT_OF_RANGE, UNAVAILABLE, DATA_LOSS. */
+const RETRIED_GRPC_STATUSES = ["1", "4", "10", "11", "14", "15"];
+
+/** `message`: an Export*ServiceRequest. The result ends with EDIT_ROOM spare bytes. */
+export function writeExportCall(to: ExportTarget, signal: Signal, message: Uint8Array): Uint8Array {
+  const isGrpc = to.form === "grpc";
+  const prefix = new Uint8Array(isGrpc ? PREFIX_BYTES : 0);
+  if (isGrpc) new DataView(prefix.buffer).setUint32(1, message.length);
+  const body = to.form === "json" ? bytesOf(otlpJson(signal, message)) : message;
+  const path = isGrpc ? `/opentelemetry.proto.collector.${SERVICES[signal]}/Export` : to.path;
+  const hasAgent = to.headers.some(([name]) => name === "user-agent");
+  const lines = [
+    `POST ${path ?? `/v1/${signal}`} HTTP/1.1`,
+    `host: ${to.host}`,
+    `content-type: ${TYPES[to.form]}`,
+    `content-length: ${prefix.length + body.length}`,
+    `traceparent: ${UNSAMPLED}`,
+    ...(hasAgent ? [] : ["user-agent: ironmesh-otlp"]),
+    ...to.headers.map(([name, value]) => `${name}: ${value}`),
+    ...(isGrpc ? ["te: trailers", `grpc-timeout: ${Math.min(to.timeoutMs, 99_999_999)}m`] : []),
+    `connection: ${isGrpc ? "te, close" : "close"}`,
+  ];
+  return concat([
+    bytesOf(`${lines.join("\r\n")}\r\n\r\n`),
+    prefix,
+    body,
+    new Uint8Array(EDIT_ROOM),
+  ]);
+}
+
+/** `bytes`: all that came until the call ended. `head` is overwritten. Reasons hold no text of the peer. */
+export function readExportOutcome(
+  form: ExportTarget["form"],
+  head: ResponseHead,
+  bytes: Uint8Array,
+  wallMs: number,
+): ExportOutcome {
+  const reply = readReply(head, bytes, false);
+  if (!reply.ok) return { is: "retry", reason: "no readable response", afterMs: 0 };
+  if (form === "grpc") return grpcOutcome(reply.value);
+  const { status } = head;
+  const { content } = reply.value;
+  if (status >= 200 && status < 300)
+    return { is: "accepted", rejected: (form === "json" ? rejectedInJson : rejectedIn)(content) };
+  const reason = `HTTP status ${status}`;
+  if (!RETRIED_STATUSES.includes(status)) return { is: "refused", reason };
+  const asked = head.joined("retry-after") ?? "";
+  const afterMs = /^\d+$/.test(asked) ? 1000 * Number(asked) : Date.parse(asked) - wallMs;
+  return { is: "retry", reason, afterMs: afterMs > 0 ? afterMs : 0 };
+}
+
+function grpcOutcome({ head, content, grpcStatus }: Reply): ExportOutcome {
+  const status = head.status === 200 ? grpcStatus : grpcStatusOfHttp(head.status);
+  if (status === undefined) return { is: "retry", reason: "no gRPC status", afterMs: 0 };
+  if (status === "0")
+    return { is: "accepted", rejected: rejectedIn(content.subarray(PREFIX_BYTES)) };
+  const reason = `gRPC status ${Number(status)}`;
+  return RETRIED_GRPC_STATUSES.includes(status)
+    ? { is: "retry", reason, afterMs: 0 }
+    : { is: "refused", reason };
+}
+
+/** Field 1 of `partial_success`, which is field 1 in the responses of all signals. */
+function rejectedIn(response: Uint8Array): number {
+  const reader = new ProtobufReader(response);
+  while (reader.next()) {
+    if (reader.field !== 1) continue;
+    const partial = reader.message();
+    while (partial.next()) if (partial.field === 1) return partial.number;
+  }
+  return 0;
+}
+
+function rejectedInJson(response: Uint8Array): number {
+  const text = new TextDecoder().decode(response);
+  return Number(/"rejected(?:Spans|DataPoints|LogRecords)"\s*:\s*"?(\d+)/.exec(text)?.[1] ?? 0);
+}

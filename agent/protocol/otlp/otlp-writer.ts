@@ -1,0 +1,170 @@
+// Writes OTLP messages as protocol buffers, front to back, into a buffer that grows and is reused.
+// https://protobuf.dev/programming-guides/encoding/ and https://github.com/open-telemetry/opentelemetry-proto
+const VARINT = 0;
+const FIXED64 = 1;
+const LENGTH = 2;
+/** A key and a varint or a length. */
+const FIELD_BYTES_MAX = 12;
+const TWO_32 = 0x1_0000_0000;
+
+const encoder = new TextEncoder();
+const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
+
+/** Field numbers go up to 15. Every text that it writes is valid UTF-8, because a receiver may refuse a whole batch for one that is not. */
+export class OtlpWriter {
+  /** The message lies in bytes[0..length). Set `length` to 0 to begin another. */
+  bytes = new Uint8Array(1024);
+  length = 0;
+  #view = new DataView(this.bytes.buffer);
+
+  /** Valid until the next write. */
+  get written(): Uint8Array {
+    return this.bytes.subarray(0, this.length);
+  }
+
+  #reserve(more: number): Uint8Array {
+    if (this.length + more <= this.bytes.length) return this.bytes;
+    const grown = new Uint8Array(Math.max(this.length + more, 2 * this.bytes.length));
+    grown.set(this.written);
+    this.bytes = grown;
+    this.#view = new DataView(grown.buffer);
+    return grown;
+  }
+
+  /** Begins a nested message or a packed list. Pass the result to close(). */
+  open(field: number): number {
+    this.#reserve(FIELD_BYTES_MAX)[this.length] = field * 8 + LENGTH;
+    this.length += 2;
+    return this.length;
+  }
+
+  close(start: number): void {
+    const size = this.length - start;
+    if (size < 128) {
+      this.bytes[start - 1] = size;
+      return;
+    }
+    const more = Math.floor((31 - Math.clz32(size)) / 7);
+    this.#reserve(more).copyWithin(start + more, start, this.length);
+    this.length += more;
+    this.#varint(start - 1, size);
+  }
+
+  #varint(from: number, value: number): number {
+    const { bytes } = this;
+    let at = from;
+    let rest = value;
+    for (; rest >= 128; rest = Math.floor(rest / 128)) bytes[at++] = (rest % 128) + 128;
+    bytes[at] = rest;
+    return at + 1;
+  }
+
+  /** A whole number from 0 to 2^53, an enum or a boolean. */
+  number(field: number, value: number): void {
+    this.#reserve(FIELD_BYTES_MAX)[this.length] = field * 8 + VARINT;
+    this.length = this.#varint(this.length + 1, value);
+  }
+
+  /** Makes room for 8 bytes and returns their offset. Field 0: an element of a packed list. */
+  #fixed(field: number): number {
+    const bytes = this.#reserve(FIELD_BYTES_MAX);
+    if (field > 0) bytes[this.length++] = field * 8 + FIXED64;
+    this.length += 8;
+    return this.length - 8;
+  }
+
+  /** Field 0: an element of a packed list. */
+  double(field: number, value: number): void {
+    const at = this.#fixed(field);
+    this.#view.setFloat64(at, value, true);
+  }
+
+  /** `value` times `factor`: whole numbers, up to 2^53 and 2^20. Field 0: an element of a packed list. */
+  fixed64(field: number, value: number, factor = 1): void {
+    const at = this.#fixed(field);
+    const high = Math.floor(value / TWO_32);
+    const low = (value - high * TWO_32) * factor;
+    this.#view.setUint32(at, low >>> 0, true);
+    this.#view.setUint32(at + 4, high * factor + Math.floor(low / TWO_32), true);
+  }
+
+  /** Milliseconds since the epoch, written as nanoseconds with a precision of 1 µs. */
+  time(field: number, wallMs: number): void {
+    this.fixed64(field, Math.round(wallMs * 1000), 1000);
+  }
+
+  /** An id, from its lower-case hexadecimal digits. */
+  id(field: number, digits: Uint8Array): void {
+    const start = this.open(field);
+    const bytes = this.#reserve(digits.length);
+    let at = start;
+    for (let i = 0; i < digits.length; i += 2)
+      bytes[at++] = nibbleOf(digits[i] as number) * 16 + nibbleOf(digits[i + 1] as number);
+    this.length = at;
+    this.close(start);
+  }
+
+  text(field: number, text: string): void {
+    const start = this.open(field);
+    const bytes = this.#reserve(3 * text.length);
+    let bits = 0;
+    for (let i = 0; i < text.length; i++) {
+      const code = text.charCodeAt(i);
+      bytes[start + i] = code;
+      bits |= code;
+    }
+    const size = bits < 128 ? text.length : encoder.encodeInto(text, bytes.subarray(start)).written;
+    this.length = start + size;
+    this.close(start);
+  }
+
+  /** Fields that are already encoded. */
+  append(fields: Uint8Array): void {
+    this.#reserve(fields.length).set(fields, this.length);
+    this.length += fields.length;
+  }
+
+  /** A nested message that is already encoded. */
+  message(field: number, fields: Uint8Array): void {
+    this.length = this.#varint(this.open(field) - 1, fields.length);
+    this.append(fields);
+  }
+
+  /** A KeyValue. A number must be whole and not negative. */
+  attribute(field: number, key: string, value: string | number): void {
+    const pair = this.open(field);
+    this.text(1, key);
+    const any = this.open(2);
+    if (typeof value === "string") this.text(1, value);
+    else this.number(3, value);
+    this.close(any);
+    this.close(pair);
+  }
+
+  /** A KeyValue whose text is a peer's bytes from[start..end). Invalid UTF-8 is replaced. */
+  rawAttribute(field: number, key: string, from: Uint8Array, start: number, end: number): void {
+    const before = this.length;
+    const pair = this.open(field);
+    this.text(1, key);
+    const any = this.open(2);
+    const text = this.open(1);
+    const bytes = this.#reserve(end - start);
+    let bits = 0;
+    for (let i = start; i < end; i++) {
+      const byte = from[i] as number;
+      bytes[text + i - start] = byte;
+      bits |= byte;
+    }
+    if (bits >= 128) {
+      this.length = before;
+      this.attribute(field, key, decoder.decode(from.subarray(start, end)));
+      return;
+    }
+    this.length = text + end - start;
+    this.close(text);
+    this.close(any);
+    this.close(pair);
+  }
+}
+
+const nibbleOf = (digit: number): number => (digit & 15) + 9 * (digit >> 6);

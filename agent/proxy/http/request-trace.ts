@@ -1,0 +1,30 @@
+// What the path of a request needs of tracing. Only types: proxy/telemetry/ has the code, which is loaded when a Telemetry asks for it.
+import type { Stream } from "../../base/net.ts";
+import type { Tracing } from "../../policy/telemetry.ts";
+import type { RequestHead } from "../../protocol/http1/head.ts";
+import type { EndedRequest } from "./access-record.ts";
+import type { FieldTail } from "./field-tail.ts";
+import type { ForwardPlan } from "./traffic-plan.ts";
+
+export interface RequestTracer {
+  /** For a request that is decided, after `waitedMs` in a hold. Undefined: it gets no span, and its headers stay as they are. */
+  begin(rule: Tracing, head: RequestHead, waitedMs: number): RequestTrace | undefined;
+}
+
+export interface RequestTrace {
+  /** Writes the trace headers for the next hop. Call it within the event that began the trace. */
+  propagate(
+    head: RequestHead,
+    plan: ForwardPlan,
+    tail: FieldTail,
+    sender: { readonly madeId: string | undefined },
+  ): void;
+  /** Bytes of the response are about to be written. */
+  responding(): void;
+  /** Call it once; the object is reused afterwards. */
+  end(request: TracedRequest, downstream: Stream): void;
+}
+
+export interface TracedRequest extends EndedRequest {
+  readonly tries: EndedRequest["tries"] & { readonly attempts: number };
+}

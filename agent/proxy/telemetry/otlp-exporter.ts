@@ -1,0 +1,182 @@
+// A data thread's exports by OTLP, for all three signals. Calls go to the collector's cluster under a workload's identity, so mTLS,
+// balancing and DestinationRules apply. Routes and Sidecars do not, and the calls appear in no metrics, logs or spans of this agent.
+import type { Timer } from "../../base/clock.ts";
+import { EDIT_ROOM } from "../../base/net.ts";
+import type { Collector } from "../../policy/telemetry.ts";
+import {
+  type ExportOutcome,
+  readExportOutcome,
+  writeExportCall,
+} from "../../protocol/otlp/export-call.ts";
+import type { Signal } from "../../protocol/otlp/otlp-json.ts";
+import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
+import { callerOfProgram } from "../connection/callers.ts";
+import { HttpConnection } from "../http/http-connection.ts";
+import { plainPlan } from "../http/traffic-plan.ts";
+import type { ClientView } from "../mesh-view.ts";
+import { OutsideCall } from "../outside-call.ts";
+import type { Plane } from "../plane.ts";
+import { unreportedRole } from "../request-copies.ts";
+import { OtlpQueue } from "./otlp-queue.ts";
+
+/** Of all queues of a thread. */
+const HELD_BYTES_MAX = 8_388_608;
+/** A thread that ends waits this long for its collectors. */
+const FINISH_MS = 1_000;
+/** Beyond these, idle queues of earlier snapshots are forgotten. */
+const QUEUES_KEPT = 512;
+
+export interface Export {
+  readonly collector: Collector;
+  readonly signal: Signal;
+  /** The calls have its identity. */
+  readonly client: Pick<ClientView, "outboundPort" | "identity">;
+  /** Attributes of the OTLP resource, such as `service.name`. */
+  readonly resource: Readonly<Record<string, string>>;
+}
+
+export class OtlpExporter {
+  readonly #plane: Plane;
+  readonly #queues = new Map<string, OtlpQueue>();
+  /** With those that were forgotten and are used again. */
+  readonly #used = new Set<OtlpQueue>();
+  readonly #request = new OtlpWriter();
+  readonly #calls = new Set<OutsideCall>();
+  #heldBytes = 0;
+  #isFinishing = false;
+
+  constructor(plane: Plane) {
+    this.#plane = plane;
+  }
+
+  /** Connections of the data plane that are export calls. */
+  get openCalls(): number {
+    return this.#calls.size;
+  }
+
+  /** Equal arguments give the same queue, so a new snapshot keeps batches and back-off. Not for the hot path: keep the result. */
+  queue({ client: { outboundPort, identity }, ...rest }: Export): OtlpQueue {
+    const target = { ...rest, client: { outboundPort, identity } };
+    const key = JSON.stringify(target);
+    if (this.#queues.size >= QUEUES_KEPT)
+      for (const [old, queue] of this.#queues) if (queue.isIdle) this.#queues.delete(old);
+    const queue = this.#queues.get(key) ?? this.#newQueue(target);
+    this.#queues.set(key, queue);
+    return queue;
+  }
+
+  #newQueue(target: Export): OtlpQueue {
+    const labels = { provider: target.collector.name, signal: target.signal };
+    const queue: OtlpQueue = new OtlpQueue(labels, {
+      ...this.#plane.deps,
+      after: (afterMs, task) => {
+        for (const one of this.#used) if (one.isIdle) this.#used.delete(one);
+        this.#used.add(queue);
+        return this.#after(afterMs, task);
+      },
+      send: (items, done) => this.#send(target, items, done),
+      claim: (bytes) => {
+        if (this.#heldBytes + bytes > HELD_BYTES_MAX) return false;
+        this.#heldBytes += bytes;
+        return true;
+      },
+    });
+    return queue;
+  }
+
+  #after(afterMs: number, task: () => void): Timer {
+    const { wheel, http2 } = this.#plane.deps;
+    if (afterMs > 0) return wheel.after(afterMs, task);
+    let isWanted = true;
+    http2.soon(() => isWanted && task());
+    return {
+      cancel() {
+        isWanted = false;
+      },
+    };
+  }
+
+  /** For a thread that has served its last request. Call it until it is true: all is sent or counted as lost. */
+  finish(): boolean {
+    if (this.#heldBytes === 0) return true;
+    if (this.#isFinishing) return false;
+    this.#isFinishing = true;
+    for (const queue of [...this.#used]) queue.finish();
+    this.#after(FINISH_MS, () => {
+      for (const queue of this.#used) queue.abandon();
+      this.#isFinishing = false;
+    });
+    return false;
+  }
+
+  #send(target: Export, items: Uint8Array, done: (outcome: ExportOutcome) => void): Timer {
+    const { collector, signal } = target;
+    const { context, deps } = this.#plane;
+    const fail = (reason: string): void => done({ is: "retry", reason, afterMs: 0 });
+    const route = this.#routeOf(target);
+    if (route === undefined) return this.#after(0, () => fail("the collector's service is gone"));
+    if (!context.claimRoom(callerOfProgram(context.shares, route.client)))
+      return this.#after(0, () => fail("connection limit reached"));
+    const cancel = (): void => {
+      this.#calls.delete(call);
+      deadline.cancel();
+      call.cancel();
+    };
+    const deadline = this.#after(collector.timeoutMs, () => {
+      cancel();
+      fail(`no response within ${collector.timeoutMs} ms`);
+    });
+    const serve = () => new HttpConnection(call, unreportedRole(route.plan), context);
+    const soon = (task: () => void): void => deps.http2.soon(task);
+    const call: OutsideCall = new OutsideCall({ acceptOutbound: serve, soon }, (bytes) => {
+      if (!this.#calls.has(call)) return;
+      cancel();
+      done(readExportOutcome(collector.form, context.responseHead, bytes, deps.clock.wallMs()));
+    });
+    this.#calls.add(call);
+    const bytes = writeExportCall(collector, signal, this.#envelope(target, items));
+    call.send({ address: "", port: collector.port }, 0, bytes, 0, bytes.length - EDIT_ROOM);
+    return { cancel };
+  }
+
+  #routeOf({ collector: { host, port, form }, client: before }: Export) {
+    const { view } = this.#plane;
+    const at = view?.tables.serviceByHost(host, port);
+    const found = at && view?.snapshot.services[at.service]?.ports[at.portIndex];
+    if (view === undefined || found === undefined) return undefined;
+    const client = view.clientOf(before);
+    const cluster = client.cluster(view.tables.clusterFor(client.workload, found));
+    return { client, plan: client.planFor(plainPlan("otlp", cluster), host, form === "grpc") };
+  }
+
+  /** The Export*ServiceRequest: all signals number these fields alike. */
+  #envelope({ resource }: Export, items: Uint8Array): Uint8Array {
+    const writer = this.#request;
+    writer.length = 0;
+    const ofResource = writer.open(1);
+    const attributes = writer.open(1);
+    for (const [key, value] of Object.entries(resource)) writer.attribute(1, key, value);
+    writer.close(attributes);
+    const ofScope = writer.open(2);
+    const scope = writer.open(1);
+    writer.text(1, "ironmesh");
+    writer.close(scope);
+    writer.append(items);
+    writer.close(ofScope);
+    writer.close(ofResource);
+    return writer.written;
+  }
+}
+
+/** The resource attributes of a workload, or of the host for programs of no workload. `service.name` is Istio's `APP.NAMESPACE`. */
+export function resourceOf({ mesh, workload, party }: ClientView): Record<string, string> {
+  const host = mesh.snapshot.host.name;
+  if (workload === undefined) return { "service.name": host, "host.name": host };
+  return {
+    "service.name": `${party.app}.${party.namespace}`,
+    "service.namespace": party.namespace,
+    "service.instance.id": `${party.workload}.${party.namespace}.${host}`,
+    ...(party.version === "unknown" ? {} : { "service.version": party.version }),
+    "host.name": host,
+  };
+}

@@ -1,0 +1,188 @@
+// Spans, metrics or log records of one resource on their way to one collector: bounded batches, one call at a time, back-off, counted losses.
+//
+//   idle -> gathering -> sending -> idle or gathering or sending
+//                        sending -> backing off -> sending
+import { Backoff } from "../../base/backoff.ts";
+import type { Clock, Random, Timer } from "../../base/clock.ts";
+import type { Log } from "../../base/log.ts";
+import type { Counter, SeriesTable } from "../../observe/series.ts";
+import type { ExportOutcome } from "../../protocol/otlp/export-call.ts";
+import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
+
+/** A batch is sent when it reaches this size, or GATHER_MS after its first item. */
+const BATCH_BYTES = 262_144;
+const GATHER_MS = 1_000;
+/** With the batch that is being sent. Newer items are dropped. */
+export const QUEUE_BYTES_MAX = 4_194_304;
+const BACKOFF = { baseMs: 1_000, maxMs: 30_000 };
+/** A batch that still fails after this time is dropped, as by OpenTelemetry's SDKs. It also caps Retry-After. */
+const RETRY_FOR_MS = 300_000;
+const WARN_EVERY_MS = 60_000;
+/** `spans`, `metrics` and `log_records` of a scope. */
+const ITEMS_FIELD = 2;
+
+type Loss = "queue_full" | "expired" | "refused" | "rejected" | "shutdown";
+
+interface Batch {
+  readonly items: Uint8Array;
+  readonly count: number;
+  readonly sealedMs: number;
+}
+
+export interface OtlpQueueDeps {
+  readonly clock: Clock;
+  readonly random: Random;
+  readonly metrics: SeriesTable;
+  readonly log: Log;
+  /** Runs the task after the event at hand, at once if `afterMs` is 0. */
+  after(afterMs: number, task: () => void): Timer;
+  /** Calls `done` once, later, unless it is cancelled. */
+  send(items: Uint8Array, done: (outcome: ExportOutcome) => void): Timer;
+  /** Claims memory that the queues of a thread share, or returns it if negative. False: there is no room. */
+  claim(bytes: number): boolean;
+}
+
+export class OtlpQueue {
+  readonly #labels: { readonly provider: string; readonly signal: string };
+  readonly #deps: OtlpQueueDeps;
+  readonly #backoff: Backoff;
+  readonly #losses = new Map<Loss, Counter>();
+  readonly #open = new OtlpWriter();
+  #openCount = 0;
+  readonly #sealed: Batch[] = [];
+  #heldBytes = 0;
+  #state: "idle" | "gathering" | "sending" | "backing_off" = "idle";
+  /** The timer or the call of that state. */
+  #pending: Timer | undefined;
+  #isFailing = false;
+  #isFinishing = false;
+  #warnedMs = Number.NEGATIVE_INFINITY;
+
+  constructor(labels: { provider: string; signal: string }, deps: OtlpQueueDeps) {
+    this.#labels = labels;
+    this.#deps = deps;
+    this.#backoff = new Backoff(BACKOFF, deps.random);
+  }
+
+  get isIdle(): boolean {
+    return this.#state === "idle";
+  }
+
+  /** Copies one encoded Span, Metric or LogRecord, of at most some 256 KiB. `count`: the data points of a Metric. Never blocks or sends. */
+  add(item: Uint8Array, count = 1): void {
+    const open = this.#open;
+    const before = open.length;
+    open.message(ITEMS_FIELD, item);
+    const size = open.length - before;
+    if (this.#heldBytes + size > QUEUE_BYTES_MAX || !this.#deps.claim(size)) {
+      open.length = before;
+      this.#lose("queue_full", count);
+      return;
+    }
+    this.#heldBytes += size;
+    this.#openCount += count;
+    if (this.#state === "idle") this.#wait("gathering", GATHER_MS);
+    if (open.length < BATCH_BYTES) return;
+    this.#seal();
+    if (this.#state === "gathering") this.#wait("gathering", 0);
+  }
+
+  /** The thread ends: sends what is queued now, and retries nothing. */
+  finish(): void {
+    this.#isFinishing = true;
+    if (this.#state !== "idle" && this.#state !== "sending") this.#wait("gathering", 0);
+  }
+
+  /** Drops and counts all that is queued. */
+  abandon(): void {
+    this.#pending?.cancel();
+    this.#seal();
+    while (this.#sealed.length > 0) this.#lose("shutdown", this.#shift());
+    this.#state = "idle";
+  }
+
+  #seal(): void {
+    if (this.#open.length === 0) return;
+    const sealedMs = this.#deps.clock.nowMs();
+    this.#sealed.push({ items: this.#open.written.slice(), count: this.#openCount, sealedMs });
+    this.#open.length = 0;
+    this.#openCount = 0;
+  }
+
+  /** Removes the oldest batch and returns its count. */
+  #shift(): number {
+    const { items = [], count = 0 } = this.#sealed.shift() ?? {};
+    this.#heldBytes -= items.length;
+    this.#deps.claim(-items.length);
+    return count;
+  }
+
+  #wait(state: "gathering" | "backing_off", afterMs: number): void {
+    this.#pending?.cancel();
+    this.#state = state;
+    this.#pending = this.#deps.after(afterMs, () => this.#send());
+  }
+
+  #send(): void {
+    if (this.#sealed.length === 0) this.#seal();
+    const [batch] = this.#sealed;
+    this.#state = batch === undefined ? "idle" : "sending";
+    this.#pending = batch && this.#deps.send(batch.items, (outcome) => this.#sent(outcome));
+  }
+
+  #sent(outcome: ExportOutcome): void {
+    this.#pending = undefined;
+    if (outcome.is === "retry") {
+      this.#retry(outcome.reason, outcome.afterMs);
+      return;
+    }
+    this.#backoff.reset();
+    const count = this.#shift();
+    if (outcome.is === "accepted") this.#accepted(count, Math.min(outcome.rejected, count));
+    else {
+      this.#isFailing = true;
+      this.#lose("refused", count, outcome.reason);
+    }
+    if (this.#sealed.length > 0 || this.#isFinishing || this.#openCount === 0) this.#send();
+    else this.#wait("gathering", GATHER_MS);
+  }
+
+  #accepted(count: number, rejected: number): void {
+    const { metrics, log } = this.#deps;
+    metrics.counter("ironmesh_otlp_sent_total", this.#labels).add(count - rejected);
+    if (rejected > 0) this.#lose("rejected", rejected);
+    if (this.#isFailing) log.info("OTLP export works again", this.#labels);
+    this.#isFailing = false;
+  }
+
+  #retry(reason: string, askedMs: number): void {
+    this.#isFailing = true;
+    this.#warn(`OTLP export failed: ${reason}`);
+    if (this.#isFinishing) {
+      this.abandon();
+      return;
+    }
+    const oldestMs = this.#deps.clock.nowMs() - RETRY_FOR_MS;
+    while ((this.#sealed[0]?.sealedMs ?? oldestMs) < oldestMs) this.#lose("expired", this.#shift());
+    this.#wait("backing_off", Math.min(askedMs, RETRY_FOR_MS) + this.#backoff.nextMs());
+  }
+
+  #lose(reason: Loss, count: number, why: string = reason): void {
+    const counter =
+      this.#losses.get(reason) ??
+      this.#deps.metrics.counter("ironmesh_otlp_dropped_total", { ...this.#labels, reason });
+    this.#losses.set(reason, counter);
+    counter.add(count);
+    this.#warn(`OTLP export dropped data: ${why}`);
+  }
+
+  #warn(message: string): void {
+    const nowMs = this.#deps.clock.nowMs();
+    if (nowMs - this.#warnedMs < WARN_EVERY_MS) return;
+    this.#warnedMs = nowMs;
+    this.#deps.log.warn(message, {
+      ...this.#labels,
+      next: "see docs/tracing.md: No traces arrive",
+    });
+  }
+}

@@ -1,0 +1,175 @@
+// The span of one sampled request, encoded as OTLP while the request goes on. Values are copied out of the head at once, because its buffer is reused.
+// Attributes and errors follow https://opentelemetry.io/docs/specs/semconv/http/http-spans/, with Istio's tags beside them.
+import type { Stream } from "../../base/net.ts";
+import type { Side, Tracing } from "../../policy/telemetry.ts";
+import type { RequestHead } from "../../protocol/http1/head.ts";
+import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
+import { FORMATS, type TraceContext } from "../../protocol/trace-context.ts";
+import type { FieldTail } from "../http/field-tail.ts";
+import type { RequestTrace, TracedRequest } from "../http/request-trace.ts";
+import type { ForwardPlan } from "../http/traffic-plan.ts";
+import { FAILURES } from "../upstream/failure.ts";
+import type { OtlpQueue } from "./otlp-queue.ts";
+
+/** Fields of opentelemetry.proto.trace.v1.Span. */
+const TRACE_ID = 1;
+const SPAN_ID = 2;
+const TRACE_STATE = 3;
+const PARENT_ID = 4;
+const NAME = 5;
+const KIND = 6;
+const START = 7;
+const END = 8;
+export const ATTRIBUTES = 9;
+const STATUS = 15;
+
+const KINDS = { server: 2, client: 3 } as const;
+const ERROR = 2;
+const TRACE_STATE_CHARS_MAX = 512;
+const METHODS = new Set("GET HEAD POST PUT DELETE CONNECT OPTIONS TRACE PATCH QUERY".split(" "));
+/** UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE, DATA_LOSS. */
+const GRPC_SERVER_ERRORS = ["2", "4", "12", "13", "14", "15"];
+
+/** What the spans of one side of one workload share. */
+export interface SpanSource {
+  readonly rule: Tracing;
+  readonly queue: OtlpQueue;
+  /** Encoded attributes that are the same for all requests. */
+  readonly fixed: Uint8Array;
+  /** Names of the custom tags, which replace our attributes of those names. Undefined: there are none. */
+  readonly custom: ReadonlySet<string> | undefined;
+}
+
+export interface SpanDeps extends Pick<RequestTrace, "propagate"> {
+  /** Milliseconds since the epoch, read now and with a fraction. */
+  preciseWallMs(): number;
+  release(span: Span): void;
+}
+
+export class Span implements RequestTrace {
+  readonly #deps: SpanDeps;
+  readonly #writer = new OtlpWriter();
+  #source: SpanSource;
+  #method = "";
+  #startMs = 0;
+  #respondedMs = 0;
+
+  constructor(source: SpanSource, deps: SpanDeps) {
+    this.#source = source;
+    this.#deps = deps;
+  }
+
+  begin(source: SpanSource, context: TraceContext, head: RequestHead, waitedMs: number): void {
+    const writer = this.#writer;
+    this.#source = source;
+    this.#startMs = this.#deps.preciseWallMs() - waitedMs;
+    this.#respondedMs = 0;
+    writer.length = 0;
+    writer.id(TRACE_ID, context.traceId);
+    writer.id(SPAN_ID, context.spanId);
+    if (context.hasParent) writer.id(PARENT_ID, context.parentId);
+    const state = (context.formats & FORMATS.W3C) === 0 ? undefined : head.joined("tracestate");
+    if (state && state.length <= TRACE_STATE_CHARS_MAX) writer.text(TRACE_STATE, state);
+    writer.number(KIND, KINDS[source.rule.side]);
+    const { method } = head;
+    this.#method = METHODS.has(method) ? method : "HTTP";
+    this.#tag("http.request.method", this.#method === method ? method : "_OTHER");
+    // The query is left out, because it may hold tokens.
+    this.#tagBytes("url.path", head.bytes, head.pathStart, head.pathEnd);
+    this.#tag("url.scheme", head.scheme);
+    this.#tagBytes("http.host", head.bytes, head.hostStart, head.hostEnd);
+    this.#tagHeader("user_agent.original", head, "user-agent");
+    this.#tagHeader("guid:x-request-id", head, "x-request-id");
+    writer.append(source.fixed);
+    for (const { name, header, value } of source.rule.tags) {
+      if (header === undefined) continue;
+      const field = head.find(header);
+      if (field >= 0) this.#writeBytes(name, head.bytes, startOf(head, field), endOf(head, field));
+      else if (value !== undefined) writer.attribute(ATTRIBUTES, name, value);
+    }
+  }
+
+  propagate(
+    head: RequestHead,
+    plan: ForwardPlan,
+    tail: FieldTail,
+    sender: { readonly madeId: string | undefined },
+  ): void {
+    this.#deps.propagate(head, plan, tail, sender);
+    this.#tag("guid:x-request-id", sender.madeId);
+  }
+
+  responding(): void {
+    this.#respondedMs = this.#deps.preciseWallMs();
+  }
+
+  end(request: TracedRequest, downstream: Stream): void {
+    const writer = this.#writer;
+    const { status, flags, plan, tries, grpc } = request;
+    const { rule, queue } = this.#source;
+    // A response ends before its last write: the caller may end its own span before this thread runs again.
+    const isWhole = this.#respondedMs > 0 && !isCut(request);
+    const endMs = isWhole ? this.#respondedMs : this.#deps.preciseWallMs();
+    writer.time(START, this.#startMs);
+    writer.time(END, Math.max(endMs, this.#startMs));
+    const cluster = plan?.cluster?.view;
+    const host = cluster?.service?.host;
+    writer.text(NAME, host === undefined ? this.#method : `${this.#method} ${host}`);
+    if (status > 0) this.#tag("http.response.status_code", status);
+    if (grpc.label) this.#tag("rpc.grpc.status_code", Number(grpc.label));
+    if (tries.attempts > 1) this.#tag("http.request.resend_count", tries.attempts - 1);
+    this.#tag("client.address", downstream.peerAddress);
+    this.#tag("ironmesh.peer_identity", downstream.mesh?.identity);
+    this.#tag("ironmesh.decision_id", request.decision);
+    this.#tag("upstream_cluster", cluster?.name);
+    this.#tag("upstream_address", request.target?.endpoint.id);
+    this.#tag("response_flags", flags);
+    const error = errorOf(request, rule.side);
+    if (error !== undefined) {
+      this.#tag("error.type", error);
+      const start = writer.open(STATUS);
+      writer.text(2, request.details);
+      writer.number(3, ERROR);
+      writer.close(start);
+    }
+    queue.add(writer.written);
+    this.#deps.release(this);
+  }
+
+  #tag(key: string, value: string | number | undefined): void {
+    if (value !== undefined && this.#source.custom?.has(key) !== true)
+      this.#writer.attribute(ATTRIBUTES, key, value);
+  }
+
+  #tagHeader(key: string, head: RequestHead, name: string): void {
+    const field = head.find(name);
+    if (field >= 0) this.#tagBytes(key, head.bytes, startOf(head, field), endOf(head, field));
+  }
+
+  #tagBytes(key: string, bytes: Uint8Array, start: number, end: number): void {
+    if (this.#source.custom?.has(key) !== true) this.#writeBytes(key, bytes, start, end);
+  }
+
+  /** Cuts a long value between two characters. */
+  #writeBytes(key: string, bytes: Uint8Array, start: number, end: number): void {
+    let stop = Math.min(end, start + this.#source.rule.tagBytesMax);
+    while (stop < end && stop > start && ((bytes[stop] as number) & 0xc0) === 0x80) stop--;
+    this.#writer.rawAttribute(ATTRIBUTES, key, bytes, start, stop);
+  }
+}
+
+const startOf = (head: RequestHead, field: number): number => head.fields[4 * field + 2] as number;
+const endOf = (head: RequestHead, field: number): number => head.fields[4 * field + 3] as number;
+
+const isCut = ({ details }: TracedRequest): boolean =>
+  details === FAILURES.upstream_cut.details || details === FAILURES.downstream_gone.details;
+
+/** The span's `error.type`. Undefined: the request did not fail. A 4xx is an error only for the client. */
+function errorOf(request: TracedRequest, side: Side): string | undefined {
+  const { status, flags, details, grpc } = request;
+  if (status === 0 || details === FAILURES.upstream_cut.details) return flags;
+  if (status >= (side === "client" ? 400 : 500)) return `${status}`;
+  const isGrpcError =
+    grpc.isFailed && (side === "client" || GRPC_SERVER_ERRORS.includes(grpc.label ?? ""));
+  return isGrpcError ? `grpc_${grpc.label}` : undefined;
+}

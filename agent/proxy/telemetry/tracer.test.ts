@@ -1,0 +1,184 @@
+import { expect, test } from "bun:test";
+import {
+  providerDocuments,
+  sampling,
+  TracedMesh,
+  telemetryDocument,
+  traceLines,
+} from "../../../test/support/traced-mesh.ts";
+
+const TRACE = "0af7651916cd43dd8448eb211c80319c";
+const PARENT = "b7ad6b7169203331";
+const parent = (flags: string, version = "00") =>
+  `traceparent: ${version}-${TRACE}-${PARENT}-${flags}`;
+
+test("an app's sampled trace is continued at 0 %, through one span of each agent", () => {
+  const mesh = new TracedMesh(sampling(0));
+  const state = ["tracestate: a=1", "tracestate: b@c=2"];
+  const head = mesh.ask([parent("01"), ...state], { target: "/a?token=secret" });
+  expect(JSON.stringify(mesh.spans)).not.toContain("secret");
+  const { client, server } = mesh.take();
+  expect(client).toMatchObject({
+    ...{ traceId: TRACE, parentSpanId: PARENT, traceState: "a=1,b@c=2" },
+    name: "GET server.default.mesh",
+    resource: { "service.name": "client.default", "host.name": "client-vm" },
+    tags: { "url.path": "/a", "http.response.status_code": 200, "istio.namespace": "default" },
+  });
+  expect(server).toMatchObject({
+    ...{ traceId: TRACE, parentSpanId: client?.spanId },
+    resource: { "service.name": "server.default" },
+    tags: { "ironmesh.peer_identity": "spiffe://mesh/ns/default/sa/client" },
+  });
+  expect(head).toContain(`x-request-id: ${client?.tags["guid:x-request-id"]}`);
+  expect(traceLines(head)).toEqual([`traceparent: 00-${TRACE}-${server?.spanId}-01`, ...state]);
+  const times = [client, server].map((span) => BigInt(span?.startTimeUnixNano ?? 0));
+  times.push(...[server, client].map((span) => BigInt(span?.endTimeUnixNano ?? 0)));
+  expect(times.slice(1).map((time, i) => time > (times[i] ?? 0n))).toEqual([true, true, true]);
+  expect(traceLines(mesh.ask())).toEqual([]);
+  expect(mesh.spans).toEqual([]);
+});
+
+test("an earlier refusal holds at 100 %, and passes byte for byte", () => {
+  const mesh = new TracedMesh(sampling(100));
+  for (const line of [parent("00"), parent("fe"), `${parent("00", "cc")}-more`])
+    expect(traceLines(mesh.ask([line]))).toEqual([line]);
+  for (const line of ["b3: 0", "x-b3-sampled: 0", "x-b3-sampled: false"])
+    expect(traceLines(mesh.ask([line]))).toContain(line);
+  expect(mesh.spans).toEqual([]);
+});
+
+test("only the first agent draws, and the second follows it", () => {
+  const mesh = new TracedMesh(sampling(25));
+  mesh.ask([], { times: 200 });
+  const sampled = mesh.heads.filter((head) => /^traceparent: .*-01$/m.test(head)).length;
+  expect(mesh.heads.filter((head) => /^traceparent: .*-00$/m.test(head)).length).toBe(
+    200 - sampled,
+  );
+  expect(Math.abs(sampled - 50)).toBeLessThan(20);
+  const roots = mesh.spans.filter(({ parentSpanId }) => parentSpanId === undefined);
+  expect(roots.map(({ kind }) => kind)).toEqual(Array(sampled).fill(3));
+  expect(new Set(mesh.spans.map(({ traceId }) => traceId)).size).toBe(sampled);
+  expect(mesh.spans).toHaveLength(2 * sampled);
+});
+
+test("an invalid traceparent starts a new trace, without its tracestate", () => {
+  const mesh = new TracedMesh(sampling(100));
+  const good = parent("01");
+  for (const lines of [
+    ...[parent("01", "ff"), parent("01", "0g"), parent("0G"), parent("1"), `${good}-more`],
+    ...[`${parent("01", "cc")}.more`, good.toUpperCase(), `${good},${good.slice(13)}`],
+    ...[good.replace(TRACE, "0".repeat(32)), good.replace(PARENT, "0".repeat(16))],
+    ...[`00-${TRACE}`, `c-${PARENT}`, "1-01"].map((part) =>
+      good.replace(part, part.replace("-", "_")),
+    ),
+    `${good}\r\n${good}`,
+  ]) {
+    const head = mesh.ask([lines, "tracestate: a=1"]);
+    const { client, server } = mesh.take();
+    expect([lines, client?.parentSpanId, client?.traceState]).toEqual([
+      lines,
+      undefined,
+      undefined,
+    ]);
+    expect(client?.traceId).not.toBe(TRACE);
+    expect(traceLines(head)).toEqual([`traceparent: 00-${client?.traceId}-${server?.spanId}-01`]);
+  }
+});
+
+test("a later version goes on as 00, with the random flag and without unknown ones", () => {
+  const mesh = new TracedMesh(sampling(0));
+  const head = mesh.ask([`TraceParent: \tcc-${TRACE}-${PARENT}-ff-more `]);
+  expect(traceLines(head)).toEqual([`traceparent: 00-${TRACE}-${mesh.take().server?.spanId}-03`]);
+});
+
+test("B3 is continued in the form and width in which it came, and as W3C", () => {
+  const mesh = new TracedMesh(sampling(100));
+  const short = TRACE.slice(16);
+  for (const [state, sent] of [
+    ["-1", "1"],
+    ["-d", "d"],
+    ["", "1"],
+  ]) {
+    const head = mesh.ask([`b3: ${short}-${PARENT}${state}`]);
+    const { client, server } = mesh.take();
+    expect(client).toMatchObject({ traceId: short.padStart(32, "0"), parentSpanId: PARENT });
+    expect(traceLines(head)).toEqual([
+      `b3: ${short}-${server?.spanId}-${sent}-${client?.spanId}`,
+      `traceparent: 00-${client?.traceId}-${server?.spanId}-01`,
+    ]);
+  }
+  const head = mesh.ask([`X-B3-TraceId: ${TRACE}`, `X-B3-SpanId: ${PARENT}`, "X-B3-Flags: 1"]);
+  const { client, server } = mesh.take();
+  expect(traceLines(head).slice(1)).toEqual([
+    "x-b3-flags: 1",
+    `x-b3-parentspanid: ${client?.spanId}`,
+    `x-b3-spanid: ${server?.spanId}`,
+    `x-b3-traceid: ${TRACE}`,
+  ]);
+});
+
+test("W3C wins over B3, whose other trace passes unchanged", () => {
+  const mesh = new TracedMesh(sampling(0), providerDocuments(", propagation: [B3_SINGLE]"));
+  const other = `b3: ${"1".repeat(32)}-${PARENT}-0`;
+  expect(traceLines(mesh.ask([other, parent("01")]))[0]).toBe(other);
+  expect(mesh.take().server?.traceId).toBe(TRACE);
+  expect(traceLines(mesh.ask([parent("00")]))).toEqual([`b3: ${TRACE}-${PARENT}-0`, parent("00")]);
+});
+
+test("a workload that reports no spans passes the context on, so no span is an orphan", () => {
+  const off = "tracing: [{ match: { mode: CLIENT }, disableSpanReporting: true }]";
+  const mesh = new TracedMesh(sampling(100) + telemetryDocument("default/off", off));
+  mesh.ask([parent("01")]);
+  expect(mesh.spans).toMatchObject([{ kind: 2, parentSpanId: PARENT }]);
+});
+
+test("a route that removes traceparent wins", () => {
+  const route = `---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: { name: otel }
+spec:
+  hosts: [server]
+  http: [{ route: [{ destination: { host: server } }], headers: { request: { remove: [traceparent] } } }]
+`;
+  expect(traceLines(new TracedMesh(sampling(0) + route).ask([parent("01")]))).toEqual([]);
+});
+
+test("custom tags replace ours, and a peer's bytes become short, valid text", () => {
+  const tags = [
+    "url.path: { literal: { value: hidden } }",
+    "tenant: { header: { name: X-Tenant } }, absent: { header: { name: x-no } }",
+    "plan: { header: { name: x-no, defaultValue: free } }, zone: { environment: { name: ZONE } }",
+  ];
+  const mesh = new TracedMesh(
+    sampling(100, `, enableIstioTags: false, customTags: { ${tags} }`),
+    providerDocuments(", maxTagLength: 4, resourceDetectors: { environment: {} }"),
+  );
+  mesh.ask(["x-tenant: abc\xc3\xa4", "user-agent: a\xffb"], { target: "/me" });
+  const { client } = mesh.take();
+  expect(client?.tags).toMatchObject({
+    ...{ "url.path": "hidden", tenant: "abc", plan: "free", zone: "north" },
+    "user_agent.original": "a\ufffdb",
+  });
+  expect(client?.attributes).toHaveLength(Object.keys(client?.tags ?? {}).length);
+  expect(JSON.stringify(client)).not.toMatch(/absent|istio\./);
+  expect(client?.resource).toMatchObject({ team: "a,b+c", "service.name": "client.default" });
+});
+
+test("a refusal is the client's error and names its decision; a broken body is an error of both", () => {
+  const deny = `---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: no }
+spec: { action: DENY, rules: [{ to: [{ operation: { paths: [/no] } }] }] }
+`;
+  const mesh = new TracedMesh(sampling(100) + deny);
+  mesh.ask([], { target: "/no" });
+  const { client, server } = mesh.take();
+  expect([client?.status?.code, client?.tags["error.type"]]).toEqual([2, "403"]);
+  expect(server?.status).toBeUndefined();
+  expect(server?.tags["ironmesh.decision_id"]).toBeString();
+  mesh.appAnswers = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\nnonsense\r\n";
+  mesh.ask();
+  expect(mesh.take().server?.status?.code).toBe(2);
+});

@@ -1,0 +1,137 @@
+// A data thread's tracing: continues or starts the trace of a request, and decides whether it gets a span.
+// An unsampled request allocates nothing, unless it has B3 headers.
+import type { Random } from "../../base/clock.ts";
+import type { Tracing } from "../../policy/telemetry.ts";
+import type { RequestHead } from "../../protocol/http1/head.ts";
+import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
+import { FORMATS, formatsAmong, TraceContext } from "../../protocol/trace-context.ts";
+import type { RequestTrace, RequestTracer } from "../http/request-trace.ts";
+import type { ClientView } from "../mesh-view.ts";
+import type { Plane } from "../plane.ts";
+import { type OtlpExporter, resourceOf } from "./otlp-exporter.ts";
+import { ATTRIBUTES, Span, type SpanDeps, type SpanSource } from "./span.ts";
+
+const SPANS_KEPT_MAX = 256;
+
+export interface TracerDeps {
+  readonly plane: Plane;
+  readonly exporter: OtlpExporter;
+  /** For ids and sampling. Its sequence must differ from that of every other thread of the mesh. */
+  readonly random: Random;
+  /** Milliseconds since the epoch, read now and with a fraction. */
+  preciseWallMs(): number;
+  /** A variable of the agent's environment. */
+  variable(name: string): string | undefined;
+}
+
+interface Source extends SpanSource {
+  /** Bits of the rule's formats. */
+  readonly formats: number;
+}
+
+export class Tracer implements RequestTracer {
+  readonly #deps: TracerDeps;
+  readonly #context = new TraceContext();
+  readonly #sources = new WeakMap<Tracing, Source>();
+  readonly #spans: Span[] = [];
+  readonly #spanDeps: SpanDeps;
+  readonly #unsampled: RequestTrace;
+  /** Of the request at hand: the formats to write, and its side. */
+  #formats = 0;
+  #isClient = false;
+
+  constructor(deps: TracerDeps) {
+    this.#deps = deps;
+    const propagate: RequestTrace["propagate"] = (head, plan, tail) => {
+      // A destination that the mesh does not know gets the request as the app wrote it.
+      if (this.#isClient && plan.cluster?.view.service === undefined) return;
+      // A route's own edits of trace headers win.
+      this.#context.write(this.#formats & ~formatsAmong(plan.request.drops), head, tail);
+    };
+    this.#unsampled = { propagate, responding() {}, end() {} };
+    this.#spanDeps = {
+      propagate,
+      preciseWallMs: deps.preciseWallMs,
+      release: (span) => {
+        if (this.#spans.length < SPANS_KEPT_MAX) this.#spans.push(span);
+      },
+    };
+  }
+
+  begin(rule: Tracing, head: RequestHead, waitedMs: number): RequestTrace | undefined {
+    const source = this.#sources.get(rule) ?? this.#newSource(rule);
+    if (source === undefined) return undefined;
+    const context = this.#context;
+    const { random } = this.#deps;
+    context.read(head);
+    const decided = context.isSampled;
+    if (decided === undefined && rule.percent === 0) return undefined;
+    // An earlier refusal passes unchanged, and is only repeated in the formats that it lacks.
+    const formats =
+      decided === false ? source.formats & ~context.formats : source.formats | context.formats;
+    this.#formats = formats & ~context.otherFormats;
+    if (decided === false && this.#formats === 0) return undefined;
+    this.#isClient = rule.side === "client";
+    const isSampled = decided ?? random.unit() * 100 < rule.percent;
+    context.decide(isSampled, random);
+    if (!isSampled) return this.#unsampled;
+    const span = this.#spans.pop() ?? new Span(source, this.#spanDeps);
+    span.begin(source, context, head, waitedMs);
+    return span;
+  }
+
+  /** Undefined: the rule is of an earlier snapshot, whose workload is gone. */
+  #newSource(rule: Tracing): Source | undefined {
+    const { plane, exporter, variable } = this.#deps;
+    const { view } = plane;
+    const client = [undefined, ...(view?.snapshot.workloads.keys() ?? [])]
+      .map((workload) => view?.client(workload))
+      .find((one) => one?.telemetry?.tracing?.[rule.side] === rule);
+    if (client === undefined) return undefined;
+    const detected = rule.readsEnvironment ? variable("OTEL_RESOURCE_ATTRIBUTES") : undefined;
+    const resource = { ...attributesIn(detected), ...resourceOf(client) };
+    const custom = new Set(rule.tags.map(({ name }) => name));
+    const source = {
+      rule,
+      queue: exporter.queue({ collector: rule.collector, signal: "traces", client, resource }),
+      fixed: fixedAttributes(rule, client, variable),
+      custom: custom.size === 0 ? undefined : custom,
+      formats: rule.formats.reduce((bits, format) => bits | FORMATS[format], 0),
+    };
+    this.#sources.set(rule, source);
+    return source;
+  }
+}
+
+/** Encodes the tags that do not depend on the request. */
+function fixedAttributes(
+  rule: Tracing,
+  client: ClientView,
+  variable: TracerDeps["variable"],
+): Uint8Array {
+  const tags = new Map<string, string | undefined>(rule.hasIstioTags ? istioTags(client) : []);
+  for (const tag of rule.tags) {
+    const given = tag.variable === undefined ? undefined : variable(tag.variable);
+    tags.set(tag.name, tag.header === undefined ? (given ?? tag.value) : undefined);
+  }
+  const writer = new OtlpWriter();
+  for (const [key, value] of tags)
+    if (value !== undefined) writer.attribute(ATTRIBUTES, key, value);
+  return writer.written;
+}
+
+const istioTags = ({ mesh, party }: ClientView): [string, string][] => [
+  ["istio.mesh_id", mesh.snapshot.trustDomain],
+  ["istio.namespace", party.namespace],
+  ["istio.canonical_service", party.app],
+  ["istio.canonical_revision", party.version === "unknown" ? "latest" : party.version],
+];
+
+/** `KEY=VALUE,...` with percent-encoded values: https://opentelemetry.io/docs/specs/otel/resource/sdk/ */
+function attributesIn(text = ""): Record<string, string> {
+  const pairs = [...text.matchAll(/\s*([^=,]*[^=,\s])\s*=([^,]*)/g)].map(([, key, value = ""]) => [
+    key,
+    new URLSearchParams(`v=${value.trim().replace(/[+&]/g, encodeURIComponent)}`).get("v"),
+  ]);
+  return Object.fromEntries(pairs);
+}

@@ -1,0 +1,49 @@
+// Loads a data thread's OTLP exporter and tracer when a snapshot first asks for them. Until then they cost neither code nor timers.
+import type { Loop } from "../os/loop.ts";
+import type { Snapshot } from "../policy/snapshot.ts";
+import type { Plane } from "../proxy/plane.ts";
+import type { OtlpExporter } from "../proxy/telemetry/otlp-exporter.ts";
+
+export class TelemetryWhenDeclared {
+  readonly #loop: Loop;
+  readonly #plane: Plane;
+  #exporter: OtlpExporter | undefined;
+  #tracing: Promise<void> | undefined;
+
+  constructor(loop: Loop, plane: Plane) {
+    this.#loop = loop;
+    this.#plane = plane;
+  }
+
+  /** The thread's only exporter, for all signals. */
+  async exporter(): Promise<OtlpExporter> {
+    const { OtlpExporter } = await import("../proxy/telemetry/otlp-exporter.ts");
+    this.#exporter ??= new OtlpExporter(this.#plane);
+    return this.#exporter;
+  }
+
+  /** Requests are not traced during the few milliseconds that the first load takes. */
+  follow({ host, workloads }: Snapshot): void {
+    if ([host, ...workloads].some(({ telemetry }) => telemetry?.tracing !== undefined))
+      this.#tracing ??= this.#startTracer().catch(this.#plane.deps.bug);
+  }
+
+  async #startTracer(): Promise<void> {
+    const { Tracer } = await import("../proxy/telemetry/tracer.ts");
+    const { SystemRandom } = await import("../os/system-random.ts");
+    this.#plane.context.tracer = new Tracer({
+      plane: this.#plane,
+      exporter: await this.exporter(),
+      random: new SystemRandom(),
+      preciseWallMs: () => this.#loop.preciseWallMs(),
+      variable: (name) => (Object.hasOwn(process.env, name) ? process.env[name] : undefined),
+    });
+  }
+
+  /** For a thread that drains. True: its last connection has ended, and its last exports are sent or counted as lost. */
+  finish(): boolean {
+    const exporter = this.#exporter;
+    if (this.#plane.context.open.size > (exporter?.openCalls ?? 0)) return false;
+    return exporter?.finish() ?? true;
+  }
+}
