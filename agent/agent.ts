@@ -19,6 +19,7 @@ import { HostNamesWatch } from "./control/host-names.ts";
 import { HostRedirect } from "./control/host-redirect.ts";
 import { issuerKeyStore } from "./control/issuer-key-store.ts";
 import { IssuerKeyBoard } from "./control/issuer-keys.ts";
+import { MetricsExport } from "./control/metrics-export.ts";
 import { NameBoard } from "./control/name-board.ts";
 import { ProbesWhenDeclared } from "./control/probes-when-declared.ts";
 import { holdsRelays, MOVE_LIMIT_MS, RelayMoves } from "./control/relay-moves.ts";
@@ -31,7 +32,6 @@ import { Upgrade } from "./control/upgrade.ts";
 import { Waiters } from "./control/waiters.ts";
 import { isWindow, Windows } from "./control/windows.ts";
 import type { AdminSource } from "./observe/admin.ts";
-import { renderPrometheus } from "./observe/prometheus.ts";
 import { findBuilds, signalProcess } from "./os/builds.ts";
 import { systemClock, systemTimers } from "./os/clock.ts";
 import { ContainerCgroups } from "./os/container-cgroups.ts";
@@ -105,6 +105,7 @@ export class Agent {
   readonly #probes: ProbesWhenDeclared;
   readonly #pool: GossipPool;
   readonly #windows: Windows;
+  readonly #metrics: MetricsExport;
   #predecessor = findPredecessor();
   readonly #upgrade: Upgrade;
   readonly #builds: BuildSwitch;
@@ -203,6 +204,7 @@ export class Agent {
         this.#waiters.wake();
       },
       onMoving: (thread, message) => this.#moves.heard(thread, message),
+      onSeries: (series) => this.#metrics.noteSeries(series),
       onUnable: this.#unable.reject,
     });
     this.#moves = new RelayMoves(
@@ -269,7 +271,15 @@ export class Agent {
     this.#life = this.#makeLife();
     this.#upgrade = this.#makeUpgrade();
     this.#builds = this.#makeBuildSwitch();
+    this.#metrics = new MetricsExport(options, {
+      ...this.#deps,
+      control: () => this.#control,
+      series: () => [...this.#threads.series, ...this.#generations.older.series],
+      status: () => this.#status(),
+      isReady: () => this.#isReady,
+    });
     this.#windows = new Windows(options, {
+      metrics: this.#metrics,
       source: this.#source(),
       builds: this.#builds,
       desk: this.#desk,
@@ -438,6 +448,7 @@ export class Agent {
   async #pause(): Promise<void> {
     this.#taken.stop();
     this.#probes.stop();
+    this.#metrics.stop();
     this.#redirect.pause();
     this.#generations.own.open();
     await Promise.all([this.#control?.stop(), this.#pool.list.flush()]);
@@ -448,6 +459,7 @@ export class Agent {
     this.#generations.older.attach();
     this.#redirect.resume();
     this.#threads.resume();
+    this.#metrics.resume();
     void this.#taken.follow();
     this.#control?.resume();
     if (this.#control === undefined) return;
@@ -475,6 +487,7 @@ export class Agent {
     this.#held = new Set(keys.identities.map((key) => key.identity));
     this.#tidy.soon();
     if (keys.identities.length > 0) this.#threads.setKeys(keys);
+    this.#metrics.useKeys(keys);
     this.#generations.older.publish();
     this.#waiters.wake();
   }
@@ -563,7 +576,7 @@ export class Agent {
         ...this.#pool.report,
       }),
       names: () => this.#names.names,
-      metrics: () => renderPrometheus([...this.#threads.series, ...this.#generations.older.series]),
+      metrics: (inSeconds) => this.#metrics.scrape(inSeconds),
       isReady: () => this.#isReady,
       setAccessLog: (mode) => this.#threads.setAccessLog(mode),
       fault: (thread, kind) => {
@@ -612,6 +625,7 @@ export class Agent {
         this.#control?.session.trouble,
         this.#containers.trouble,
         this.#issuerKeys.trouble,
+        ...this.#metrics.troubles,
         ...this.#probes.troubles,
       ].filter((one) => !!one),
     };
@@ -627,6 +641,7 @@ export class Agent {
     this.#containers.stop();
     this.#taskNetworks.stop();
     this.#issuerKeys.stop();
+    this.#metrics.stop();
     const areKept = this.#manager.notifySocket !== undefined;
     const released = this.#upgrade.isDone
       ? this.#redirect.handOver()

@@ -3,6 +3,7 @@
 
 import { parseArgs } from "node:util";
 import { ADMIN_SOCKET, METRICS_PORT } from "../agent/api/admin.ts";
+import { SYSTEM_NAMESPACE } from "../agent/api/spiffe.ts";
 import { ipFamily } from "../agent/base/ip-text.ts";
 import { wordsOfConfigFile } from "./config-file.ts";
 import { usage } from "./failure.ts";
@@ -17,6 +18,8 @@ export interface AgentOptions {
   readonly adminGroup: string | undefined;
   readonly metricsAddress: string;
   readonly metricsPort: number;
+  readonly metricsScrapers: readonly string[];
+  readonly outputCerts: { readonly account: string; readonly directory: string } | undefined;
   readonly workers: number;
   readonly quietMs: number;
   readonly redirect: "auto" | "iptables" | "nft" | "none";
@@ -70,6 +73,14 @@ const ABOUT: Readonly<Record<string, About>> = {
   metrics: {
     value: "<address:port>",
     prose: `Prometheus metrics and health (default 127.0.0.1:${METRICS_PORT})`,
+  },
+  "metrics-scraper": {
+    value: "<ns/account>",
+    prose: "serve metrics only by mTLS, to this service account; may be repeated",
+  },
+  "output-certs": {
+    value: "<ns/account=dir>",
+    prose: "keep this local account's certificate and key in the directory, for Prometheus",
   },
   workers: {
     value: "<n>",
@@ -231,6 +242,7 @@ function parseGiven(given: Given): Omit<AgentOptions, "words"> {
     ...placesOf(one),
     metricsAddress,
     metricsPort,
+    ...scrapingOf(given),
     workers: number("workers", one("workers") ?? "0", 0, 256),
     quietMs: 1_000 * number("test-quiet-seconds", one("test-quiet-seconds") ?? "300", 1, 86_400),
     redirect: oneOf("redirect", one("redirect") ?? "auto", ["auto", "iptables", "nft", "none"]),
@@ -334,4 +346,26 @@ function parseAddressPort(text = `127.0.0.1:${METRICS_PORT}`): [address: string,
   if (address === undefined || port === undefined)
     throw usage(`--metrics must be ADDRESS:PORT, not ${JSON.stringify(text)}`);
   return [address, number("metrics", port, 0, 65_535)];
+}
+
+const scrapingOf = ({ values }: Given) => ({
+  metricsScrapers: (values["metrics-scraper"] ?? []).map((one) => account("metrics-scraper", one)),
+  outputCerts: parseOutputCerts(values["output-certs"] ?? []),
+});
+
+function account(option: string, text: string): string {
+  if (/^[a-z0-9][a-z0-9-]*\/[a-z0-9][a-z0-9.-]*$/.test(text)) return text;
+  throw usage(`--${option} needs NAMESPACE/ACCOUNT, not ${JSON.stringify(text)}`);
+}
+
+function parseOutputCerts([text, more]: readonly string[]): AgentOptions["outputCerts"] {
+  if (text === undefined) return undefined;
+  if (more !== undefined) throw usage("--output-certs names one account");
+  const [, name, directory] = /^([^=]+)=(\/.+)$/.exec(text) ?? [];
+  if (name === undefined || directory === undefined)
+    throw usage(`--output-certs must be NAMESPACE/ACCOUNT=/DIRECTORY, not ${JSON.stringify(text)}`);
+  // The host's own key gets the certificates of all its workloads.
+  if (name.startsWith(`${SYSTEM_NAMESPACE}/`))
+    throw usage("--output-certs needs the account of a Workload, not the host's own");
+  return { account: account("output-certs", name), directory };
 }

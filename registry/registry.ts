@@ -36,6 +36,8 @@ import { Observations } from "./http/observations.ts";
 import { RETURN_GRACE_DEFAULT_MS } from "./http/returning.ts";
 import { ServerNames, urlOf } from "./http/server-names.ts";
 import { Sessions } from "./http/sessions.ts";
+import { metricsRoutes } from "./metrics/routes.ts";
+import { ServerMeter } from "./metrics/server-meter.ts";
 import { LoginBook } from "./people/login-book.ts";
 import { Logins } from "./people/logins.ts";
 import { AbsentHosts } from "./push/absent-hosts.ts";
@@ -113,8 +115,10 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
   chmodSync(config.stateDir, 0o700);
   const files = new AuthorityFiles(config.stateDir);
   const { certificateLifetimeMs } = config;
+  const meter = new ServerMeter();
   const issuer = await Issuer.open(config.trustDomain, {
     files,
+    onRequest: (refusal) => meter.certificateRequested(refusal),
     nowMs: () => clock.wallMs(),
     ...(certificateLifetimeMs === undefined ? {} : { leafLifetimeMs: certificateLifetimeMs }),
   });
@@ -135,6 +139,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     let rollouts: RolloutKeeper | undefined;
     const hub: Hub = new Hub({
       signer,
+      meter,
       clock,
       timers,
       log,
@@ -217,6 +222,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       handOver: () => hub.handOver(),
     });
     const door = makeLocalDoor(config.stateDir);
+    const version = process.env["IRONMESH_VERSION"] ?? "0.0.0-dev";
     const app = createApp({
       ...{ store, mesh, hub, edges, issuer, clock, log, limits },
       ...adoption,
@@ -226,7 +232,8 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         commit: (uses) => mesh.join(...uses),
         sessionCount: () => hub.sessionCount,
       }),
-      version: process.env["IRONMESH_VERSION"] ?? "0.0.0-dev",
+      version,
+      answered: (route, status) => meter.answered(route, status),
       servers: () => presence.urls,
       isReady: () => presence.isReady,
       members: () => gossip?.members ?? [],
@@ -247,6 +254,14 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         ...{ store, mesh, hub, clock, log, people, logins, limits },
         sessions: operators,
         ...adoption,
+      }),
+    );
+    app.route(
+      "/",
+      metricsRoutes({
+        ...{ store, hub, issuer, meter, secrets, version, clock, log, people, limits },
+        localSha256: door.sha256,
+        isReady: () => presence.isReady,
       }),
     );
     const sessions = new Sessions(config, { hub, store, clock, timers, log, limits });

@@ -36,6 +36,7 @@ const ROUTES: { readonly [route: string]: "read" | "write" | "admin" | "host" | 
   "PUT /v1/observation": "host",
   "GET /v1/audit/export": "read",
   "GET /v1/oidc": "read",
+  "GET /v1/prometheus/targets": "read",
   "POST /v1/logout": "read",
   "POST /v1/apply": "write",
   "DELETE /v1/resources/:apiVersion/:kind/:namespace/:name": "write",

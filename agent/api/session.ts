@@ -264,7 +264,11 @@ export interface JoinResponse {
 /** POST /v1/certificates over the host's own mTLS: one CSR for each identity; the host identity may be among them. */
 export interface CertificateRequest {
   readonly csrs: readonly string[];
+  /** The host's own certificate also gets the DNS name METRICS_SERVER_NAME. Older servers ignore this. */
+  readonly isForMetrics?: boolean | undefined;
 }
+/** Prometheus verifies DNS names and no SPIFFE IDs. RFC 6761 reserves `.invalid`, so no other server has this name. */
+export const METRICS_SERVER_NAME = "ironmesh-agent.invalid";
 export interface CertificateResponse {
   /** In the order asked. */
   readonly issued: readonly {

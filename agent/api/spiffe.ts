@@ -37,3 +37,9 @@ export function parseSpiffeId(text: string): Result<MeshIdentity, string> {
   }
   return ok({ trustDomain, namespace, serviceAccount });
 }
+
+/** `NAMESPACE/ACCOUNT`, as grants and options name an identity. Undefined: the text is no SPIFFE ID. */
+export function accountOf(identity: string): string | undefined {
+  const id = parseSpiffeId(identity);
+  return id.ok ? `${id.value.namespace}/${id.value.serviceAccount}` : undefined;
+}

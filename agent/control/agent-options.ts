@@ -20,6 +20,10 @@ export interface AgentOptions {
   readonly adminGroup: string | undefined;
   readonly metricsAddress: string;
   readonly metricsPort: number;
+  /** `NAMESPACE/ACCOUNT` of the workloads that may scrape. If there is one, the metrics port speaks only mTLS. */
+  readonly metricsScrapers: readonly string[];
+  /** The agent writes the certificate and key of this local `NAMESPACE/ACCOUNT` to the directory. */
+  readonly outputCerts: { readonly account: string; readonly directory: string } | undefined;
   /** Data threads; 0: one, and more while it is busy, up to one for each core. */
   readonly workers: number;
   /** How long fewer data threads must have been enough before some end. */

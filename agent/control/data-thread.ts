@@ -44,6 +44,7 @@ export interface DataThreadsDeps {
   onMoving?(thread: Thread, message: MovingFromThread): void;
   /** All threads serve this version. */
   onServing(epoch: number, version: number): void;
+  onSeries?(series: SeriesAnnouncement): void;
   /** The agent cannot go on; the error says why, for the operator. */
   onUnable(error: Error): void;
 }

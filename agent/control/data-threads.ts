@@ -208,6 +208,7 @@ export class DataThreads {
         return;
       case "series":
         thread.series?.series.push(message.series);
+        this.#deps.onSeries?.(message.series);
         return;
       case "taken":
         thread.feed.taken();

@@ -4,12 +4,14 @@ import type { FileHandle } from "node:fs/promises";
 import { mkdir, open, readdir, readFile, rename, rm, stat } from "node:fs/promises";
 import { dirname, join } from "node:path";
 
-export async function writeDurably(path: string, text: string): Promise<void> {
+/** `mode` replaces 0600, whatever the umask. */
+export async function writeDurably(path: string, text: string, mode?: number): Promise<void> {
   const directory = dirname(path);
   const draft = `${path}.${crypto.randomUUID()}${DRAFT_SUFFIX}`;
   try {
     const file = await create(draft);
     try {
+      if (mode !== undefined) await file.chmod(mode);
       await file.writeFile(text);
       await file.sync();
     } finally {

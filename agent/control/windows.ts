@@ -22,6 +22,7 @@ import type { Answerer, LocalServer } from "../os/local-http.ts";
 import type { KeptDescriptor } from "../os/notify.ts";
 import type { BuildSwitch } from "./build-switch.ts";
 import type { ExplainDesk } from "./explain-desk.ts";
+import type { MetricsExport } from "./metrics-export.ts";
 
 export interface WindowsConfig {
   readonly adminSocket: string;
@@ -42,7 +43,11 @@ export class Windows {
   readonly #source: AdminSource;
   readonly #builds: BuildSwitch;
   readonly #desk: ExplainDesk;
-  readonly #deps: { readonly log: Log; readonly timers: Timers };
+  readonly #deps: {
+    readonly log: Log;
+    readonly timers: Timers;
+    readonly metrics: Pick<MetricsExport, "tls">;
+  };
   #retry: Timer | undefined;
   /** Listening sockets; who asks before they are answered waits. */
   readonly #listening = new Map<Name, number>();
@@ -54,6 +59,7 @@ export class Windows {
       readonly source: AdminSource;
       readonly builds: BuildSwitch;
       readonly desk: ExplainDesk;
+      readonly metrics: Pick<MetricsExport, "tls">;
       readonly log: Log;
       readonly timers: Timers;
     },
@@ -106,8 +112,10 @@ export class Windows {
 
   /** Loads an HTTP server: not before traffic flows. */
   async answer(): Promise<void> {
+    const tls = await this.#deps.metrics.tls();
     const answerers: { readonly [name in Name]: Answerer } = {
-      metrics: (method, target) => answerMetrics(this.#source, method, target),
+      metrics: (method, target, socket) =>
+        tls?.refusal(socket, target) ?? answerMetrics(this.#source, method, target),
       admin: async (method, target) => {
         if (isUpgrade(method, target)) return upgradeAnswer(await this.#builds.upgrade());
         if (isRollback(method, target)) return upgradeAnswer(await this.#builds.rollBack());
@@ -119,7 +127,8 @@ export class Windows {
     };
     const { serveLocally } = await import("../os/local-http.ts");
     for (const [name, fd] of [...this.#listening]) {
-      this.#servers.set(name, serveLocally(fd, answerers[name]));
+      const makeListener = name === "metrics" ? tls?.makeListener : undefined;
+      this.#servers.set(name, serveLocally(fd, answerers[name], makeListener));
       this.#listening.delete(name);
     }
   }

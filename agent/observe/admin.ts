@@ -6,6 +6,7 @@ import type { DecisionAnswer } from "../api/decisions.ts";
 import type { MembersAnswer } from "../api/gossip.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import type { AccessLogMode } from "./access-log.ts";
+import { PROMETHEUS_TEXT } from "./prometheus.ts";
 
 export interface AdminSource {
   status(): AgentStatus;
@@ -13,7 +14,8 @@ export interface AdminSource {
   certificates(): readonly AgentCertificate[];
   names(): readonly LookedUpName[];
   members(): MembersAnswer;
-  metrics(): string;
+  /** Prometheus text. `inSeconds`: request durations are in seconds instead of Istio's milliseconds. */
+  metrics(inSeconds: boolean): AdminAnswer["body"];
   /** Serving its snapshot on every thread. */
   isReady(): boolean;
   setAccessLog(mode: AccessLogMode): void;
@@ -29,26 +31,33 @@ export interface AdminSource {
 export interface AdminAnswer {
   readonly status: number;
   readonly contentType: string;
-  readonly body: string;
+  readonly body: string | AsyncIterable<string>;
 }
 
-const PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8";
 const json = (value: unknown): AdminAnswer => ({
   status: 200,
   contentType: "application/json",
   body: `${JSON.stringify(value)}\n`,
 });
-const text = (status: number, body: string, contentType = "text/plain"): AdminAnswer => ({
+const text = (
+  status: number,
+  body: AdminAnswer["body"],
+  contentType = "text/plain",
+): AdminAnswer => ({
   status,
   contentType,
   body,
 });
 
 /** For the metrics port: nothing here tells configuration or changes anything. */
-export function answerMetrics(source: AdminSource, method: string, path: string): AdminAnswer {
+export function answerMetrics(source: AdminSource, method: string, target: string): AdminAnswer {
   if (method !== "GET" && method !== "HEAD") return text(405, "GET only\n");
+  const { pathname: path, searchParams } = URL.parse(target, "http://metrics") ?? {};
   if (path === ADMIN_PATHS.metrics || path === "/stats/prometheus") {
-    return text(200, source.metrics(), PROMETHEUS);
+    const unit = searchParams?.get("unit") ?? "milliseconds";
+    return unit === "milliseconds" || unit === "seconds"
+      ? text(200, source.metrics(unit === "seconds"), PROMETHEUS_TEXT)
+      : text(400, "unit must be milliseconds or seconds\n");
   }
   if (path === ADMIN_PATHS.ready) {
     return source.isReady()
@@ -98,7 +107,7 @@ export function answerAdmin(source: AdminSource, method: string, target: string)
     const snapshot = source.snapshot();
     return snapshot === undefined ? text(503, "no snapshot yet\n") : json(snapshot);
   }
-  return answerMetrics(source, method, url.pathname);
+  return answerMetrics(source, method, target);
 }
 
 function answerFault(source: AdminSource, words: URLSearchParams): AdminAnswer {

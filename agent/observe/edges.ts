@@ -10,7 +10,7 @@ import {
   UNKNOWN,
 } from "../api/edges.ts";
 import type { TableView } from "./prometheus.ts";
-import type { SeriesAnnouncement, SeriesLabels } from "./series.ts";
+import { isOverflow, type SeriesAnnouncement, type SeriesLabels } from "./series.ts";
 
 export interface EdgesTaken {
   readonly edges: readonly EdgeSample[];
@@ -126,7 +126,7 @@ type EdgeFacts = Pick<
 /** Undefined: an overflow series, which is of no edge. */
 function factsOf(labels: SeriesLabels): EdgeFacts | undefined {
   const { reporter, request_protocol, connection_security_policy: security } = labels;
-  if (reporter !== "source" && reporter !== "destination") return undefined;
+  if (isOverflow(labels) || (reporter !== "source" && reporter !== "destination")) return undefined;
   return {
     reporter,
     source: endOf(labels, "source"),

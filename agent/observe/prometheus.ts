@@ -1,6 +1,8 @@
-// Renders the tables of all threads as Prometheus text (exposition format 0.0.4). Series of the same name and labels are added up,
-// so a scrape sees one agent, whatever its number of threads.
-import type { SeriesAnnouncement, SeriesLabels } from "./series.ts";
+// Adds up the tables of all threads, and renders them as Prometheus text (exposition format 0.0.4). A scrape sees one agent,
+// whatever its number of threads.
+import type { SeriesAnnouncement, SeriesLabels, SeriesType } from "./series.ts";
+
+export const PROMETHEUS_TEXT = "text/plain; version=0.0.4; charset=utf-8";
 
 /** One thread's table as the reader has it: its memory, and what it has announced. */
 export interface TableView {
@@ -8,66 +10,111 @@ export interface TableView {
   readonly series: readonly SeriesAnnouncement[];
 }
 
-interface Summed {
-  readonly announced: SeriesAnnouncement;
+/** The values of one series at one moment. Cells and buckets are laid out as in SeriesAnnouncement. */
+export interface Sample {
+  readonly labels: SeriesLabels;
+  readonly buckets: readonly number[] | undefined;
   readonly cells: Float64Array;
 }
 
-export function renderPrometheus(tables: readonly TableView[]): string {
-  let text = "";
-  for (const [name, series] of [...byName(tables)].sort(([a], [b]) => (a < b ? -1 : 1))) {
-    const type = [...series.values()][0]?.announced.type ?? "counter";
-    text += `# TYPE ${name} ${type}\n`;
-    for (const one of series.values()) {
-      text += type === "histogram" ? histogramLines(one) : plainLine(one);
-    }
-  }
-  return text;
+export interface Family {
+  readonly name: string;
+  readonly type: SeriesType | "untyped";
+  readonly help?: string | undefined;
+  readonly samples: readonly Sample[];
 }
 
-function byName(tables: readonly TableView[]): Map<string, Map<string, Summed>> {
-  const names = new Map<string, Map<string, Summed>>();
+/** The labels under which a series is exported. Undefined: it is not exported. */
+export type Relabel = (series: SeriesAnnouncement) => SeriesLabels | undefined;
+
+/** Sorted by name. Series that Prometheus would treat as one are added up: it ignores empty labels and their order. */
+export function sumFamilies(tables: readonly TableView[], relabel?: Relabel): Family[] {
+  const families = new Map<string, { type: SeriesType; samples: Map<string, Sample> }>();
   for (const { memory, series } of tables) {
-    const cells = new Float64Array(memory);
-    for (const announced of series) {
-      const known = names.get(announced.name) ?? new Map<string, Summed>();
-      names.set(announced.name, known);
-      add(known, announced, cells);
+    const from = new Float64Array(memory);
+    for (const one of series) {
+      const labels = relabel === undefined ? one.labels : relabel(one);
+      if (labels === undefined) continue;
+      const family = families.get(one.name) ?? {
+        type: one.type,
+        samples: new Map<string, Sample>(),
+      };
+      families.set(one.name, family);
+      add(family.samples, { ...one, labels }, from);
     }
   }
-  return names;
+  return [...families]
+    .map(([name, { type, samples }]) => ({ name, type, samples: [...samples.values()] }))
+    .sort((a, b) => (a.name < b.name ? -1 : 1));
 }
 
-function add(known: Map<string, Summed>, announced: SeriesAnnouncement, from: Float64Array): void {
-  const key = labelText(announced.labels);
-  const size = announced.buckets === undefined ? 1 : announced.buckets.length + 2;
-  let summed = known.get(key);
-  if (summed === undefined) {
-    summed = { announced, cells: new Float64Array(size) };
-    known.set(key, summed);
-  }
-  const { cells } = summed;
-  for (let i = 0; i < size; i++) {
-    cells[i] = (cells[i] as number) + (from[announced.index + i] as number);
-  }
+function add(samples: Map<string, Sample>, series: SeriesAnnouncement, from: Float64Array): void {
+  const { labels, buckets, index } = series;
+  const key = keyOf(labels);
+  const size = buckets === undefined ? 1 : buckets.length + 2;
+  const sample = samples.get(key) ?? { labels, buckets, cells: new Float64Array(size) };
+  samples.set(key, sample);
+  const { cells } = sample;
+  for (let i = 0; i < size; i++) cells[i] = (cells[i] as number) + (from[index + i] as number);
 }
 
-const plainLine = ({ announced, cells }: Summed): string =>
-  `${announced.name}${braced(labelText(announced.labels))} ${numberText(cells[0] ?? 0)}\n`;
+const keyOf = (labels: SeriesLabels): string =>
+  JSON.stringify(
+    Object.entries(labels)
+      .filter(([, value]) => value !== "")
+      .sort(([a], [b]) => (a < b ? -1 : 1)),
+  );
 
-function histogramLines({ announced, cells }: Summed): string {
-  const { name, labels, buckets = [] } = announced;
+/** A family whose values are read at the time of the scrape. */
+export const familyOf = (
+  name: string,
+  type: Exclude<Family["type"], "histogram">,
+  help: string,
+  values: number | readonly (readonly [labels: SeriesLabels, value: number])[],
+): Family => ({
+  ...{ name, type, help },
+  samples: (typeof values === "number" ? [[{}, values] as const] : values).map(
+    ([labels, value]) => ({ labels, buckets: undefined, cells: Float64Array.of(value) }),
+  ),
+});
+
+/** About the length of a piece. A full table renders as 200 MB of text, which must never be one string. */
+const PIECE_CHARS = 65_536;
+
+export function* prometheusPieces(families: readonly Family[]): Generator<string> {
+  let text = "";
+  for (const { name, type, help, samples } of families) {
+    if (samples.length === 0) continue;
+    if (help !== undefined) text += `# HELP ${name} ${help}\n`;
+    text += `# TYPE ${name} ${type}\n`;
+    for (const sample of samples) {
+      text += type === "histogram" ? histogramLines(name, sample) : plainLine(name, sample);
+      if (text.length < PIECE_CHARS) continue;
+      yield text;
+      text = "";
+    }
+  }
+  if (text !== "") yield text;
+}
+
+/** For small tables. */
+export const renderPrometheus = (tables: readonly TableView[]): string =>
+  [...prometheusPieces(sumFamilies(tables))].join("");
+
+const plainLine = (name: string, { labels, cells }: Sample): string =>
+  `${name}${braced(labelText(labels))} ${cells[0] ?? 0}\n`;
+
+function histogramLines(name: string, { labels, buckets = [], cells }: Sample): string {
   const base = labelText(labels);
   const and = base === "" ? "" : ",";
   let text = "";
   let count = 0;
   for (let i = 0; i <= buckets.length; i++) {
     count += cells[i] ?? 0;
-    const bound = i < buckets.length ? numberText(buckets[i] ?? 0) : "+Inf";
-    text += `${name}_bucket{${base}${and}le="${bound}"} ${numberText(count)}\n`;
+    text += `${name}_bucket{${base}${and}le="${buckets[i] ?? "+Inf"}"} ${count}\n`;
   }
-  text += `${name}_sum${braced(base)} ${numberText(cells[buckets.length + 1] ?? 0)}\n`;
-  return `${text}${name}_count${braced(base)} ${numberText(count)}\n`;
+  text += `${name}_sum${braced(base)} ${cells[buckets.length + 1] ?? 0}\n`;
+  return `${text}${name}_count${braced(base)} ${count}\n`;
 }
 
 const braced = (labels: string): string => (labels === "" ? "" : `{${labels}}`);
@@ -80,5 +127,3 @@ function labelText(labels: SeriesLabels): string {
 
 const escaped = (value: string): string =>
   value.replace(/[\\"\n]/g, (c) => (c === "\n" ? "\\n" : `\\${c}`));
-
-const numberText = (value: number): string => String(value);

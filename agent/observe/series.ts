@@ -16,8 +16,8 @@ export interface SeriesAnnouncement {
 }
 
 export interface SeriesTableConfig {
-  /** How many doubles the table holds. Default 262,144 (2 MiB, touched only as used; a kind of request takes 64). More series than fit fall into one
-   *  shared overflow series per metric, so a flood of labels costs detail and never memory. */
+  /** How many doubles the table holds. Default 262,144 (2 MiB, touched only as used; a kind of request takes 64). Series that do not fit lose
+   *  labels (see overflowOf), so a flood of labels costs detail and never memory. */
   readonly cells: number;
 }
 export const SERIES_TABLE_DEFAULTS: SeriesTableConfig = { cells: 262_144 };
@@ -68,12 +68,9 @@ export class SeriesTable {
     const known = this.#indexes.get(key);
     if (known !== undefined) return known;
     const size = buckets === undefined ? 1 : buckets.length + 2;
-    if (
-      this.#used + size > this.#cells.length - OVERFLOW_CELLS &&
-      labels["overflow"] === undefined
-    ) {
-      return this.#place(name, type, { overflow: "true" }, buckets);
-    }
+    const isLastResort = isOverflow(labels) && labels["reporter"] === undefined;
+    if (!isLastResort && this.#used + size > this.#roomFor(labels))
+      return this.#place(name, type, overflowOf(labels), buckets);
     if (this.#used + size > this.#cells.length) return this.#cells.length; // past the end: typed arrays ignore such writes
     const index = this.#used;
     this.#used += size;
@@ -81,10 +78,33 @@ export class SeriesTable {
     this.#announce({ index, name, type, labels, buckets });
     return index;
   }
+
+  #roomFor(labels: SeriesLabels): number {
+    const room = this.#cells.length - OVERFLOW_CELLS;
+    return isDetailed(labels) ? room * DETAILED_SHARE : room;
+  }
 }
 
 /** Kept for the overflow series of each metric name. */
 const OVERFLOW_CELLS = 512;
+/** The rest of a table is for folded traffic series and the agent's own metrics. */
+const DETAILED_SHARE = 7 / 8;
+
+export const isOverflow = (labels: SeriesLabels): boolean => labels["overflow"] !== undefined;
+const isDetailed = (labels: SeriesLabels): boolean =>
+  labels["reporter"] !== undefined && !isOverflow(labels);
+
+/** A traffic series first loses its peer, and keeps the labels that error alerts read. Any other series loses all labels. */
+function overflowOf(labels: SeriesLabels): SeriesLabels {
+  if (!isDetailed(labels)) return { overflow: "true" };
+  const own = `${labels["reporter"]}_workload`;
+  const kept = Object.entries(labels).filter(
+    ([name]) => name.startsWith(own) || KEPT_IN_OVERFLOW.test(name),
+  );
+  return { ...Object.fromEntries(kept), overflow: "true" };
+}
+const KEPT_IN_OVERFLOW =
+  /^(?:reporter|destination_service|request_protocol|response_code|response_flags|grpc_response_status)$/;
 
 export class Counter {
   readonly #cells: Float64Array;

@@ -103,3 +103,30 @@ test("a port that is taken, and a path that is too long, are told in words", asy
   taken.close();
   expect(() => listenLocally(unix("x".repeat(120)))).toThrow("108 bytes");
 });
+
+test("a body in pieces arrives whole, compressed if the client accepts that", async () => {
+  const path = unix("pieces.sock");
+  async function* body() {
+    for (let i = 0; i < 20; i++) yield "x".repeat(50_000);
+  }
+  const server = serveLocally(listenLocally(path), () => ({
+    status: 200,
+    contentType: "text/plain",
+    body: body(),
+  }));
+  for (const [accepted, encoding] of [
+    ["gzip, br", "gzip"],
+    ["gzip;q=0", null],
+    ["identity", null],
+  ] as const) {
+    const reply = await fetch("http://agent/", {
+      unix: path,
+      headers: { "accept-encoding": accepted },
+    });
+    expect([reply.headers.get("content-encoding"), (await reply.text()).length]).toEqual([
+      encoding,
+      1_000_000,
+    ]);
+  }
+  server.close();
+});

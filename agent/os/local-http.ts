@@ -1,17 +1,26 @@
 // Small HTTP servers of the main thread, for the admin socket and the metrics port, on listening sockets of ours
 // (listening-socket.ts), so that a successor can be given them. It loads the runtime's HTTP server, which takes 20 ms: a start imports it
 // when traffic flows.
-import { createServer } from "node:http";
-import { createServer as createListener, type Socket } from "node:net";
+import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
+import { createServer as createListener, type Server, type Socket } from "node:net";
+import { pipeline } from "node:stream/promises";
 import { Crowd } from "../base/crowd.ts";
 import { networkOf } from "../base/ip-text.ts";
 
 export interface LocalAnswer {
   readonly status: number;
   readonly contentType: string;
-  readonly body: string;
+  /** Pieces are sent as the client reads them. */
+  readonly body: string | AsyncIterable<string>;
 }
-export type Answerer = (method: string, target: string) => LocalAnswer | Promise<LocalAnswer>;
+export type Answerer = (
+  method: string,
+  target: string,
+  socket: Socket,
+) => LocalAnswer | Promise<LocalAnswer>;
+
+/** Makes the listener. It calls `accept` for each connection that may send requests. */
+export type MakeListener = (accept: (socket: Socket) => void) => Server;
 
 export interface LocalServer {
   /** The listening socket. */
@@ -29,7 +38,11 @@ const CONNECTIONS_MAX = 64;
 
 /** On a listening socket, which is the server's from here on. This runtime's HTTP server listens on no file descriptor, but its
  *  connections may come from a listener that does. Its own time-outs do not run for those: the deadline here does. */
-export function serveLocally(fd: number, answer: Answerer): LocalServer {
+export function serveLocally(
+  fd: number,
+  answer: Answerer,
+  makeListener: MakeListener = createListener,
+): LocalServer {
   /** Of connections that wait for a request. */
   const deadlines = new Map<Socket, ReturnType<typeof setTimeout>>();
   /** Those that have had an answer, and could do without another. */
@@ -59,15 +72,11 @@ export function serveLocally(fd: number, answer: Answerer): LocalServer {
     response.once("close", () => {
       if (!socket.destroyed) limit(socket);
     });
-    const { status, contentType, body } = await answer(request.method ?? "", request.url ?? "/");
-    response.writeHead(status, {
-      "content-type": contentType,
-      "content-length": Buffer.byteLength(body),
-    });
+    const answered = await answer(request.method ?? "", request.url ?? "/", socket);
     busy.delete(socket);
-    response.end(request.method === "HEAD" ? "" : body);
+    await send(answered, request, response).catch(() => socket.destroy());
   });
-  const listener = createListener((socket) => {
+  const listener = makeListener((socket) => {
     const caller = networkOf(socket.remoteAddress ?? "");
     const room = open.makeRoom(caller, (one) => !busy.has(one));
     if (typeof room === "object") room.ends.destroy();
@@ -93,4 +102,34 @@ export function serveLocally(fd: number, answer: Answerer): LocalServer {
       for (const socket of deadlines.keys()) if (served.has(socket)) socket.end();
     },
   };
+}
+
+/** A slow reader holds the values of a whole scrape in memory for this long at most. */
+const STREAM_MS = 60_000;
+
+/** Rejects if the client leaves or is too slow. */
+async function send(
+  { status, contentType, body }: LocalAnswer,
+  { method, headers }: IncomingMessage,
+  response: ServerResponse,
+): Promise<void> {
+  response.statusCode = status;
+  response.setHeader("content-type", contentType);
+  if (typeof body === "string") response.setHeader("content-length", Buffer.byteLength(body));
+  if (method === "HEAD") return void response.end();
+  if (typeof body === "string") return void response.end(body);
+  const options = { signal: AbortSignal.timeout(STREAM_MS) };
+  if (!/\bgzip(?!\s*;\s*q=0(?![.\d]*[1-9]))/.test(headers["accept-encoding"] ?? ""))
+    return pipeline(takingTurns(body), response, options);
+  const { createGzip } = await import("node:zlib");
+  response.setHeader("content-encoding", "gzip");
+  return pipeline(takingTurns(body), createGzip({ level: 1 }), response, options);
+}
+
+/** Gossip and the DNS lease run on this thread, so they get a turn after each piece. */
+async function* takingTurns(pieces: AsyncIterable<string>): AsyncGenerator<string> {
+  for await (const piece of pieces) {
+    yield piece;
+    await new Promise((resolve) => setImmediate(resolve));
+  }
 }

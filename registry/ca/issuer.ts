@@ -1,6 +1,7 @@
 // The certificate authority: a root that signs intermediates and an intermediate that signs everything else, made at the first
 // start and kept 0600 in the state directory. It gives a host its own identity and what its grant names, and nothing more.
 import { createHmac, X509Certificate } from "node:crypto";
+import { METRICS_SERVER_NAME } from "../../agent/api/session.ts";
 import { hostIdentity, parseSpiffeId, serverIdentity } from "../../agent/api/spiffe.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { sha256OfCertificate } from "../../agent/pki/pem.ts";
@@ -56,6 +57,8 @@ export interface IssuerDeps {
   readonly nowMs: () => number;
   /** Of all certificates but the authority's own. Default LEAF_LIFETIME_MS; shorter is for tests. */
   readonly leafLifetimeMs?: number;
+  /** Called for each certificate request. Undefined: it was signed. */
+  readonly onRequest?: (refusal: IssueRefusal | undefined) => void;
 }
 
 export class Issuer {
@@ -64,6 +67,7 @@ export class Issuer {
   readonly #files: AuthorityFiles;
   readonly #nowMs: () => number;
   readonly #leafLifetimeMs: number;
+  readonly #onRequest: IssuerDeps["onRequest"];
   #intermediate: Authority;
 
   private constructor(
@@ -77,6 +81,7 @@ export class Issuer {
     this.#intermediate = intermediate;
     this.#files = deps.files;
     this.#nowMs = deps.nowMs;
+    this.#onRequest = deps.onRequest;
     this.#leafLifetimeMs = deps.leafLifetimeMs ?? LEAF_LIFETIME_MS;
   }
 
@@ -138,8 +143,27 @@ export class Issuer {
     return createHmac("sha256", this.#root.keyPem).update("ironmesh gossip, version 1").digest();
   }
 
-  /** Signs if the request proves the key and asks for nothing beyond the grant. */
-  async issue(csrPem: string, grant: Grant): Promise<Result<Issued, IssueRefusal>> {
+  /** PEM of the intermediate that signs now. */
+  get intermediatePem(): string {
+    return this.#intermediate.certificatePem;
+  }
+
+  /** Signs if the request proves the key and asks for nothing beyond the grant. `isForMetrics`: see CertificateRequest. */
+  async issue(
+    csrPem: string,
+    grant: Grant,
+    isForMetrics = false,
+  ): Promise<Result<Issued, IssueRefusal>> {
+    const issued = await this.#issue(csrPem, grant, isForMetrics);
+    this.#onRequest?.(issued.ok ? undefined : issued.error);
+    return issued;
+  }
+
+  async #issue(
+    csrPem: string,
+    grant: Grant,
+    isForMetrics: boolean,
+  ): Promise<Result<Issued, IssueRefusal>> {
     const csr = await readCsr(csrPem);
     if (!csr.ok) return csr;
     if (!isGranted(csr.value.identity, grant, this.trustDomain)) return err("identity_not_granted");
@@ -147,7 +171,8 @@ export class Issuer {
     const isHost = identity === hostIdentity(this.trustDomain, grant.name);
     const beginMs = isHost ? (grant.memberSinceMs ?? 0) - BACKDATE_MS : 0;
     const serial = isHost && grant.group ? serialFor(grant.group.membership) : undefined;
-    return ok(await this.#sign(identity, publicKey, { beginMs, serial }));
+    const dns = isHost && isForMetrics ? [METRICS_SERVER_NAME] : [];
+    return ok(await this.#sign(identity, publicKey, { beginMs, serial, dns }));
   }
 
   /** The server's own certificate: serves HTTPS and signs manifests. The key lives in memory only. */

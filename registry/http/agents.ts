@@ -65,6 +65,7 @@ const joinBody: z.ZodType<JoinRequest> = z.object({
 });
 const certificateBody: z.ZodType<CertificateRequest> = z.object({
   csrs: z.array(z.string().max(16_384)).min(1).max(CSRS_PER_REQUEST_MAX),
+  isForMetrics: z.boolean().optional(),
 });
 
 const addressesBody: z.ZodType<AddressesRequest> = z.object({
@@ -124,7 +125,7 @@ export function agentRoutes(deps: AgentRoutesDeps) {
       const { csrs } = body.value;
       const waitMs = deps.limits.certificates(name, c.env.remoteAddress, csrs.length);
       if (waitMs > 0) return tooSoon(c, waitMs, `${name} asked for too many certificates`);
-      return issueAll(c, deps, host.value, csrs);
+      return issueAll(c, deps, host.value, body.value);
     })
     .post("/v1/addresses", bounded(BODY_BYTES_MAX), async (c) => {
       const host = await hostOf(c.env.peer, issuer.trustDomain, store);
@@ -364,12 +365,12 @@ async function issueAll(
   c: Context,
   { issuer, hub }: AgentRoutesDeps,
   host: HostRecord,
-  csrs: readonly string[],
+  { csrs, isForMetrics = false }: CertificateRequest,
 ): Promise<Response> {
   const own = hostIdentity(issuer.trustDomain, host.name);
   const issued: CertificateResponse["issued"][number][] = [];
   for (const [i, csr] of csrs.entries()) {
-    const one = await issuer.issue(csr, host);
+    const one = await issuer.issue(csr, host, isForMetrics);
     if (!one.ok) {
       const reason = CSR_REFUSALS[one.error];
       const problems = [{ path: `csrs[${i}]`, reason, severity: "error" as const }];
@@ -377,7 +378,7 @@ async function issueAll(
       return refuse(c, 403, one.error, `csrs[${i}]: ${reason}`, { next, problems });
     }
     const { identity, certificates, notAfterMs } = one.value;
-    if (identity === own) hub.noteCertificate(host.name, notAfterMs);
+    if (identity === own && !isForMetrics) hub.noteCertificate(host.name, notAfterMs);
     issued.push({ identity, certificates });
   }
   return c.json({ issued, trustBundle: issuer.trustBundle } satisfies CertificateResponse);

@@ -1,5 +1,6 @@
 // The server's HTTP face: no sockets, no files, no clock of its own; registry.ts hands it requests and who sent them.
 import { Hono } from "hono";
+import { matchedRoutes } from "hono/route";
 import type { Log } from "../../agent/base/log.ts";
 import { StoreUnavailable } from "../store/store.ts";
 import { hostAdoptionRoutes } from "./adoption.ts";
@@ -15,6 +16,8 @@ export type AppDeps = AgentRoutesDeps &
     readonly log: Log;
     /** This server reaches its store. */
     isReady(): boolean;
+    /** `route`: `METHOD /path` as it is declared, or `none`. */
+    answered?(route: string, status: number): void;
   };
 
 /** For load balancers, by GET, and for the other servers, by POST. */
@@ -35,6 +38,11 @@ export function createApp(deps: AppDeps) {
     return refuse(c, 500, "bug", "the server failed at this request", {
       next: "look for it in the server's log",
     });
+  });
+  app.use(async (c, next) => {
+    await next();
+    const route = matchedRoutes(c).find(({ method }) => method !== "ALL");
+    deps.answered?.(route === undefined ? "none" : `${route.method} ${route.path}`, c.res.status);
   });
   app.use(async (c, next) => {
     const waitMs = deps.limits.request(c.env);

@@ -27,6 +27,8 @@ const NEEDS: { readonly [route: string]: Need } = {
   "GET /v1/adoption/steps": "read",
   "GET /v1/audit/export": "read",
   "GET /v1/oidc": "read",
+  "GET /v1/prometheus/targets": "read",
+  "GET /metrics": "read",
   "POST /v1/logout": "read",
   "POST /v1/apply": "write",
   "DELETE /v1/resources/:apiVersion/:kind/:namespace/:name": "write",

@@ -65,7 +65,20 @@ export interface SessionSocket {
 
 export type SessionState = "greeting" | "claiming" | "current" | "sending" | "awaiting" | "closed";
 
+/** Counts pushes, for the server's metrics. */
+export interface PushMeter {
+  /** `tookMs`: to sign the version and write it to the socket. */
+  pushed(bytes: number, tookMs: number): void;
+  pushFailed(): void;
+  /** `afterMs`: from the version's publication to the agent's acknowledgement. */
+  converged(afterMs: number): void;
+  rejected(): void;
+}
+
 export interface SessionDeps extends FeedDeps {
+  readonly meter?: PushMeter;
+  /** When `latest` was published, on the monotonic clock. */
+  publishedAtMs(): number;
   readonly socket: SessionSocket;
   readonly timers: Timers;
   readonly log: Log;
@@ -119,6 +132,7 @@ export class AgentSession {
   #ran: Position = { epoch: 0, version: 0 };
   /** It holds no Publication, so that a frozen agent keeps little in memory. */
   #offered: { readonly position: Position; readonly view: HostView } | undefined;
+  #offerPublishedAtMs = 0;
   /** The host's addresses and grants at the last offer. The agent compiles and asks for certificates when it gets a version. */
   #standing: string | undefined;
   /** The next version is sent even if its units are the same. */
@@ -211,6 +225,7 @@ export class AgentSession {
       return false;
     }
     this.#state = "sending";
+    this.#offerPublishedAtMs = this.#deps.publishedAtMs();
     this.#rest.sent(this.#deps.clock.nowMs());
     this.#deadline = this.#deps.timers.after(ANSWER_TIMEOUT_MS, () =>
       this.close(CLOSE.tooSlow, "no answer to a version in time"),
@@ -372,22 +387,29 @@ export class AgentSession {
   }
 
   async #send(feed: VersionFeed, position: Position, view: HostView, edit: Edit): Promise<void> {
+    const { clock, meter } = this.#deps;
+    const startMs = clock.nowMs();
     try {
       const { ahead, last } = await feed.transfer(position, view, edit);
       this.offerGossip(); // in the same turn, so that both messages share one write
-      for (const message of ahead) await this.#tell(message);
+      let chars = 0;
+      for (const message of ahead) chars += await this.#tell(message);
       // The answer can be here before send() resolves.
       if (this.#state === "sending") this.#state = "awaiting";
-      await this.#tell(last);
+      chars += await this.#tell(last);
+      if (this.#state !== "closed") meter?.pushed(chars, clock.nowMs() - startMs);
     } catch (cause) {
+      if (this.#state !== "closed") meter?.pushFailed();
       this.close(1011, `sending failed: ${cause instanceof Error ? cause.message : "unknown"}`);
     }
   }
 
-  #tell(message: ServerMessage): Promise<void> {
-    return this.#state === "closed"
-      ? Promise.resolve()
-      : this.#deps.socket.send(JSON.stringify(message));
+  /** Resolves to the length of the text that was sent. */
+  #tell(message: ServerMessage): Promise<number> {
+    if (this.#state === "closed") return Promise.resolve(0);
+    const text = JSON.stringify(message);
+    const { length } = text;
+    return this.#deps.socket.send(text).then(() => length);
   }
 
   #answer(answer: Extract<AgentMessage, { type: "ack" | "nack" }>): void {
@@ -404,6 +426,9 @@ export class AgentSession {
     }
     this.#deadline.cancel();
     if (answer.type === "ack") {
+      // The first version of a session may have been published long before the agent connected.
+      if (this.#acked !== undefined)
+        this.#deps.meter?.converged(this.#deps.clock.nowMs() - this.#offerPublishedAtMs);
       this.#acked = offered.position;
       this.#running = offered.position;
       this.#nack = undefined;
@@ -411,6 +436,7 @@ export class AgentSession {
     } else {
       // What it kept of a refused version is its affair: what this session sent since the last ack is sent again.
       const { reasons } = answer;
+      this.#deps.meter?.rejected();
       const level = reasons.join() === this.#nack?.reasons.join() ? "debug" : "warn";
       this.#nack = { epoch, version, reasons, atMs: this.#deps.clock.wallMs() };
       this.#deps.log[level]("agent refused a version", { host: this.host, version, reasons });

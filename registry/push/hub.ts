@@ -11,7 +11,13 @@ import type { Log } from "../../agent/base/log.ts";
 import { err, type Result } from "../../agent/base/result.ts";
 import type { HostRecord, Position, SealedSecret } from "../store/store.ts";
 import type { DecisionFound } from "./agent-questions.ts";
-import { type AgentPeer, AgentSession, CLOSE, type SessionSocket } from "./agent-session.ts";
+import {
+  type AgentPeer,
+  AgentSession,
+  CLOSE,
+  type PushMeter,
+  type SessionSocket,
+} from "./agent-session.ts";
 import { BatchSigner, type ManifestSigner } from "./batch-signer.ts";
 import { GossipPool } from "./gossip-pool.ts";
 import { HostForms } from "./host-forms.ts";
@@ -53,6 +59,7 @@ export interface HubDeps {
   readonly isSilent?: (host: string) => boolean;
   /** Undefined: no agent is sent any. */
   readonly openSecret?: (secret: SealedSecret) => string | undefined;
+  readonly meter?: PushMeter & { published(): void };
   readonly signer: ManifestSigner;
   readonly clock: Clock;
   readonly timers: Timers;
@@ -75,6 +82,7 @@ export class Hub {
   readonly #statuses = new Map<string, AgentStatus>();
   readonly #certificateExpiries = new Map<string, number>();
   #latest: Publication | undefined;
+  #publishedAtMs = 0;
   #servers: ServerList | undefined;
   readonly #handedOver = new Set<string>();
   readonly #batchSigner: BatchSigner;
@@ -108,6 +116,7 @@ export class Hub {
       gossip: this.gossip,
       batchSigner: this.#batchSigner,
       latest: () => this.#latest,
+      publishedAtMs: () => this.#publishedAtMs,
       mayLag: () => this.hasPeers,
       recordOf: (host) => this.#hosts.get(host),
       isOfferDue: (isFlat) => (isFlat ? this.#flatPushes : this.#pushes).isPending,
@@ -152,6 +161,8 @@ export class Hub {
   publish(publication: Publication, absent?: ReadonlySet<string>): void {
     const gone = this.removedBy(publication);
     this.#latest = publication;
+    this.#publishedAtMs = this.#deps.clock.nowMs();
+    this.#deps.meter?.published();
     this.#hosts = new Map(publication.hosts.map((host) => [host.name, host]));
     for (const { name } of gone)
       this.#forget(name, absent?.has(name) ? CLOSE.wasAbsent : CLOSE.notEntitled);

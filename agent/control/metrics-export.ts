@@ -1,0 +1,122 @@
+// How an agent's metrics leave the host. Each way loads its code at its first use, so an agent that is not scraped pays nothing.
+import type { AgentStatus, Trouble } from "../api/admin.ts";
+import type { Clock, Timers } from "../base/clock.ts";
+import type { Log } from "../base/log.ts";
+import type { AgentFacts } from "../observe/agent-metrics.ts";
+import { prometheusPieces, type TableView } from "../observe/prometheus.ts";
+import { isOverflow, type SeriesAnnouncement } from "../observe/series.ts";
+import type { AgentOptions } from "./agent-options.ts";
+import type { Control } from "./control.ts";
+import type { MetricsTls } from "./metrics-tls.ts";
+import type { OutputCerts } from "./output-certs.ts";
+import type { ThreadKeys } from "./thread-messages.ts";
+
+type MetricsConfig = Pick<
+  AgentOptions,
+  "stateDir" | "metricsScrapers" | "outputCerts" | "connectionsMax"
+>;
+
+export interface MetricsExportDeps {
+  control(): Control | undefined;
+  series(): readonly TableView[];
+  status(): AgentStatus;
+  isReady(): boolean;
+  readonly clock: Clock;
+  readonly timers: Timers;
+  readonly log: Log;
+}
+
+const OVERFLOW: Trouble = {
+  found: 'the table of metric series is full: new series lose labels and get overflow="true"',
+  next: "`meshctl upgrade` empties it and keeps connections open; see docs/metrics.md#cardinality",
+};
+
+export class MetricsExport {
+  readonly #config: MetricsConfig;
+  readonly #deps: MetricsExportDeps;
+  #keys: ThreadKeys | undefined;
+  #tls: MetricsTls | undefined;
+  #outputCerts: OutputCerts | undefined;
+  #hasOverflowed = false;
+  #isStopped = false;
+
+  constructor(config: MetricsConfig, deps: MetricsExportDeps) {
+    this.#config = config;
+    this.#deps = deps;
+  }
+
+  /** Prometheus text. The values are read at the first piece. */
+  async *scrape(wantsSeconds: boolean): AsyncGenerator<string> {
+    const { inSeconds, stateFamilies, threadFamilies } = await import(
+      "../observe/agent-metrics.ts"
+    );
+    const facts = this.#facts();
+    const families = [...threadFamilies(facts.tables), ...stateFamilies(facts)];
+    yield* prometheusPieces(wantsSeconds ? families.map(inSeconds) : families);
+  }
+
+  #facts(): AgentFacts {
+    const deps = this.#deps;
+    return {
+      tables: deps.series(),
+      status: deps.status(),
+      isReady: deps.isReady(),
+      connectionsMax: this.#config.connectionsMax,
+      certificates: deps.control()?.identities.identities ?? [],
+    };
+  }
+
+  /** Undefined: the metrics port speaks plaintext. */
+  async tls(): Promise<MetricsTls | undefined> {
+    if (this.#config.metricsScrapers.length === 0) return undefined;
+    const { MetricsTls } = await import("./metrics-tls.ts");
+    this.#tls ??= new MetricsTls(this.#config, this.#deps);
+    await this.#tls.load();
+    await this.#followKeys();
+    return this.#tls;
+  }
+
+  useKeys(keys: ThreadKeys): void {
+    this.#keys = keys;
+    void this.#followKeys();
+  }
+
+  async #followKeys(): Promise<void> {
+    const wanted = this.#config.outputCerts;
+    if (wanted !== undefined) {
+      const { OutputCerts } = await import("./output-certs.ts");
+      this.#outputCerts ??= new OutputCerts(wanted, this.#deps);
+    }
+    if (this.#keys === undefined || this.#isStopped) return;
+    this.#tls?.useKeys(this.#keys);
+    this.#outputCerts?.useKeys(this.#keys);
+  }
+
+  /** Logs the first series that did not fit. */
+  noteSeries({ name, labels }: SeriesAnnouncement): void {
+    if (this.#hasOverflowed || !isOverflow(labels)) return;
+    this.#hasOverflowed = true;
+    const service = labels["destination_service"];
+    this.#deps.log.warn(OVERFLOW.found, { metric: name, service, next: OVERFLOW.next });
+  }
+
+  get troubles(): readonly (Trouble | undefined)[] {
+    return [
+      this.#hasOverflowed ? OVERFLOW : undefined,
+      this.#tls?.trouble,
+      this.#outputCerts?.trouble,
+    ];
+  }
+
+  /** The agent ends, or a successor takes over its files. */
+  stop(): void {
+    this.#isStopped = true;
+    this.#tls?.stop();
+    this.#outputCerts?.stop();
+  }
+
+  resume(): void {
+    this.#isStopped = false;
+    void this.#followKeys();
+  }
+}

@@ -1,0 +1,174 @@
+# For `promtool test rules`. Each test has series that must fire, and similar ones that must not.
+rule_files: [alerts.yml]
+evaluation_interval: 1m
+tests:
+  - name: failing services fire; quiet, healthy and restarted ones do not
+    interval: 1m
+    input_series:
+      - { series: 'istio_requests_total{reporter="source", destination_service="web", response_code="200"}', values: "0+540x20" }
+      - { series: 'istio_requests_total{reporter="source", destination_service="web", response_code="503"}', values: "0+60x20" }
+      - { series: 'istio_requests_total{reporter="destination", destination_service="web", response_code="200"}', values: "0+9000x20" }
+      - { series: 'istio_requests_total{reporter="source", destination_service="grpc", response_code="200", grpc_response_status="14"}', values: "0+60x20" }
+      - { series: 'istio_requests_total{reporter="source", destination_service="quiet", response_code="200"}', values: "0+1x20" }
+      - { series: 'istio_requests_total{reporter="source", destination_service="quiet", response_code="500"}', values: "0+1x20" }
+      - { series: 'istio_requests_total{reporter="source", destination_service="refusing", response_code="403"}', values: "0+600x20" }
+      - { series: 'istio_requests_total{reporter="source", destination_service="restarted", response_code="200"}', values: "0+600x8 0+600x11" }
+      - { series: 'istio_requests_total{reporter="source", destination_service="restarted", response_code="500"}', values: "9000+6x8 0+6x11" }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: IronmeshServiceFailing, exp_alerts: [] }
+      - eval_time: 13m
+        alertname: IronmeshServiceFailing
+        exp_alerts:
+          - exp_labels: { severity: critical, destination_service: web }
+            exp_annotations: { summary: "More than 5 % of the requests fail. Run `meshctl edges`." }
+          - exp_labels: { severity: critical, destination_service: grpc }
+            exp_annotations: { summary: "More than 5 % of the requests fail. Run `meshctl edges`." }
+  - name: failed connections fire; clients that hang up do not
+    interval: 1m
+    input_series:
+      - { series: 'istio_tcp_connections_closed_total{reporter="source", destination_service="db", response_flags="-"}', values: "0+60x20" }
+      - { series: 'istio_tcp_connections_closed_total{reporter="source", destination_service="db", response_flags="UF"}', values: "0+10x20" }
+      - { series: 'istio_tcp_connections_closed_total{reporter="source", destination_service="cache", response_flags="DC"}', values: "0+60x20" }
+      - { series: 'istio_tcp_connections_closed_total{reporter="source", destination_service="quiet", response_flags="UF"}', values: "0+1x20" }
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: IronmeshConnectionsFailing
+        exp_alerts:
+          - exp_labels: { severity: critical, destination_service: db }
+            exp_annotations: { summary: "More than 5 % of the TCP connections fail. Run `meshctl edges`." }
+  - name: a dead agent fires; a restart does not
+    interval: 1m
+    input_series:
+      - { series: 'up{job="ironmesh-agents", instance="a"}', values: "1 0x20" }
+      - { series: 'up{job="ironmesh-agents", instance="b"}', values: "1x7 0 0 1x10" }
+      - { series: 'up{job="node", instance="a"}', values: "0x20" }
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: IronmeshAgentDown
+        exp_alerts:
+          - exp_labels: { severity: critical, job: ironmesh-agents, instance: a }
+            exp_annotations: { summary: "The agent is down, or its --metrics address is unreachable. Run `meshctl check` on the host." }
+      - { eval_time: 15m, alertname: IronmeshNoAgentsFound, exp_alerts: [] }
+  - name: a dead server fires once, and not for each host
+    interval: 1m
+    input_series:
+      - { series: 'up{job="ironmesh-servers", instance="s"}', values: "0x14 1x20" }
+      - { series: 'ironmesh_agent_connected{instance="a"}', values: "0x34" }
+      - { series: 'ironmesh_agent_connected{instance="b"}', values: "0x14 1x20" }
+    alert_rule_test:
+      - eval_time: 13m
+        alertname: IronmeshServerDown
+        exp_alerts:
+          - exp_labels: { severity: critical, job: ironmesh-servers, instance: s }
+            exp_annotations: { summary: "The config server is down, or it refuses the token. Certificates expire without a server." }
+      - { eval_time: 13m, alertname: IronmeshAgentDisconnected, exp_alerts: [] }
+      - eval_time: 13m
+        alertname: IronmeshNoAgentsFound
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations: { summary: "Service discovery lists no agent. Check its token and URL." }
+      - { eval_time: 30m, alertname: IronmeshServerDown, exp_alerts: [] }
+      - eval_time: 30m
+        alertname: IronmeshAgentDisconnected
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations: { summary: "The agent reaches no config server, so it gets no changes or certificates. Run `meshctl check` on the host." }
+  - name: gauges of one host fire
+    interval: 1m
+    input_series:
+      - { series: 'ironmesh_agent_ready{instance="a"}', values: "0x10" }
+      - { series: 'ironmesh_agent_ready{instance="b"}', values: "1x10" }
+      - { series: 'ironmesh_config_rejected{instance="a"}', values: "1x10" }
+      - { series: 'ironmesh_config_rejected{instance="b"}', values: "0x10" }
+      - { series: 'ironmesh_series_overflow{instance="a"}', values: "1x10" }
+      - { series: 'ironmesh_series_overflow{instance="b"}', values: "0x10" }
+      - { series: 'ironmesh_server_ready{instance="a"}', values: "0x10" }
+      - { series: 'ironmesh_server_ready{instance="b"}', values: "1x10" }
+      - { series: 'ironmesh_open_connections{instance="a"}', values: "95x10" }
+      - { series: 'ironmesh_open_connections{instance="b"}', values: "50x10" }
+      - { series: 'ironmesh_open_connections_limit{instance="a"}', values: "100x10" }
+      - { series: 'ironmesh_open_connections_limit{instance="b"}', values: "100x10" }
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: IronmeshAgentNotReady
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: a }
+            exp_annotations: { summary: "The agent serves no configuration, or its redirect is missing. Run `meshctl check` on the host." }
+      - eval_time: 10m
+        alertname: IronmeshConfigRejected
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations: { summary: "The agent rejected the newest version and runs an older one. Run `meshctl status`." }
+      - eval_time: 10m
+        alertname: IronmeshSeriesOverflow
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations: { summary: "The agent's table of series is full, so new series lose labels. Run `meshctl upgrade` on the host." }
+      - eval_time: 10m
+        alertname: IronmeshStoreUnreachable
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: a }
+            exp_annotations: { summary: "The config server cannot reach Consul, so it stores no changes." }
+      - eval_time: 10m
+        alertname: IronmeshConnectionsNearLimit
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations: { summary: "The agent uses 90 % of --connections-max. Raise it, or find the caller that leaks connections." }
+  - name: a new bug or a lost thread fires; an old one does not
+    interval: 1m
+    input_series:
+      - { series: 'ironmesh_bugs_total{instance="a"}', values: "0x4 1x30" }
+      - { series: 'ironmesh_bugs_total{instance="b"}', values: "3x35" }
+      - { series: 'ironmesh_data_threads_replaced_total{instance="c"}', values: "0x4 1x30" }
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: IronmeshAgentFault
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations: { summary: "The agent hit a bug or lost a data thread. Report it with the agent's log." }
+          - exp_labels: { severity: warning, instance: c }
+            exp_annotations: { summary: "The agent hit a bug or lost a data thread. Report it with the agent's log." }
+      - { eval_time: 30m, alertname: IronmeshAgentFault, exp_alerts: [] }
+  - name: a certificate fires by the share of its life that is left
+    interval: 1m
+    input_series:
+      - { series: 'ironmesh_certificate_issued_timestamp_seconds{instance="a"}', values: "0x60" }
+      - { series: 'ironmesh_certificate_issued_timestamp_seconds{instance="b"}', values: "0x29 1800x30" }
+      - { series: 'ironmesh_certificate_expiry_timestamp_seconds{instance="a"}', values: "3600x60" }
+      - { series: 'ironmesh_certificate_expiry_timestamp_seconds{instance="b"}', values: "3600x29 5400x30" }
+    alert_rule_test:
+      - { eval_time: 40m, alertname: IronmeshCertificateNotRenewed, exp_alerts: [] }
+      - eval_time: 55m
+        alertname: IronmeshCertificateNotRenewed
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: a }
+            exp_annotations: { summary: "Less than a quarter of the certificate's life is left. Run `meshctl check` on the host." }
+  - name: authorities, gateway certificates and the token fire before they expire
+    interval: 1m
+    input_series:
+      - { series: 'citadel_server_root_cert_expiry_timestamp{instance="a"}', values: "8640000x10" }
+      - { series: 'citadel_server_root_cert_expiry_timestamp{instance="b"}', values: "300000000x10" }
+      - { series: 'citadel_server_cert_chain_expiry_timestamp{instance="b"}', values: "15000000x10" }
+      - { series: 'citadel_server_cert_chain_expiry_timestamp{instance="c"}', values: "864000x10" }
+      - { series: 'ironmesh_server_gateway_certificate_expiry_timestamp_seconds{name="a"}', values: "86400x10" }
+      - { series: 'ironmesh_server_gateway_certificate_expiry_timestamp_seconds{name="b"}', values: "864000x10" }
+      - { series: 'ironmesh_server_scrape_token_expiry_timestamp_seconds', values: "1209900x10" }
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: IronmeshAuthorityExpiring
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations: { summary: "The root or the intermediate certificate of the mesh expires soon. Read the server's log." }
+          - exp_labels: { severity: warning, instance: c }
+            exp_annotations: { summary: "The root or the intermediate certificate of the mesh expires soon. Read the server's log." }
+      - eval_time: 2m
+        alertname: IronmeshGatewayCertificateExpiring
+        exp_alerts:
+          - exp_labels: { severity: critical, name: a }
+            exp_annotations: { summary: "The certificate of a gateway expires within two days. Run `meshctl status`." }
+      - { eval_time: 2m, alertname: IronmeshScrapeTokenExpiring, exp_alerts: [] }
+      - eval_time: 9m
+        alertname: IronmeshScrapeTokenExpiring
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: "Prometheus' token expires within 14 days. Run `meshctl operator extend prometheus`." }

@@ -1,0 +1,118 @@
+# Alert rules for Ironmesh. `promtool test rules alerts.test.yml` tests them. The job names are those of prometheus.yml.
+groups:
+  - name: ironmesh-traffic
+    # These read the callers' agents, which also count the calls that never arrive.
+    rules:
+      - record: destination_service:istio_requests:rate5m
+        expr: sum by (destination_service) (rate(istio_requests_total{reporter="source"}[5m]))
+      - alert: IronmeshServiceFailing
+        expr: |
+          sum by (destination_service) (
+            rate(istio_requests_total{reporter="source", response_code=~"5.."}[5m])
+            or rate(istio_requests_total{reporter="source", grpc_response_status=~"2|4|13|14|15"}[5m])
+          ) / destination_service:istio_requests:rate5m > 0.05
+          and destination_service:istio_requests:rate5m > 0.1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: More than 5 % of the requests fail. Run `meshctl edges`.
+      - alert: IronmeshConnectionsFailing
+        expr: |
+          sum by (destination_service) (rate(istio_tcp_connections_closed_total{reporter="source", response_flags!~"-|DC"}[5m]))
+          / sum by (destination_service) (rate(istio_tcp_connections_closed_total{reporter="source"}[5m])) > 0.05
+          and sum by (destination_service) (rate(istio_tcp_connections_closed_total{reporter="source"}[5m])) > 0.1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: More than 5 % of the TCP connections fail. Run `meshctl edges`.
+
+  - name: ironmesh-agents
+    rules:
+      - alert: IronmeshAgentDown
+        expr: up{job=~"ironmesh-agents.*"} == 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: The agent is down, or its --metrics address is unreachable. Run `meshctl check` on the host.
+      - alert: IronmeshNoAgentsFound
+        expr: absent(up{job=~"ironmesh-agents.*"})
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: Service discovery lists no agent. Check its token and URL.
+      - alert: IronmeshAgentNotReady
+        expr: ironmesh_agent_ready == 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: The agent serves no configuration, or its redirect is missing. Run `meshctl check` on the host.
+      - alert: IronmeshAgentDisconnected
+        # An outage of all servers raises one alert, and not one for each host.
+        expr: ironmesh_agent_connected == 0 and on () max(up{job="ironmesh-servers"}) == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The agent reaches no config server, so it gets no changes or certificates. Run `meshctl check` on the host.
+      - alert: IronmeshConfigRejected
+        expr: ironmesh_config_rejected == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The agent rejected the newest version and runs an older one. Run `meshctl status`.
+      - alert: IronmeshCertificateNotRenewed
+        # Renewal begins at half of the lifetime.
+        expr: |
+          (ironmesh_certificate_expiry_timestamp_seconds - time())
+          / (ironmesh_certificate_expiry_timestamp_seconds - ironmesh_certificate_issued_timestamp_seconds) < 0.25
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: Less than a quarter of the certificate's life is left. Run `meshctl check` on the host.
+      - alert: IronmeshConnectionsNearLimit
+        expr: ironmesh_open_connections / ironmesh_open_connections_limit > 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The agent uses 90 % of --connections-max. Raise it, or find the caller that leaks connections.
+      - alert: IronmeshAgentFault
+        expr: increase(ironmesh_bugs_total[15m]) > 0 or increase(ironmesh_data_threads_replaced_total[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: The agent hit a bug or lost a data thread. Report it with the agent's log.
+      - alert: IronmeshSeriesOverflow
+        expr: ironmesh_series_overflow == 1
+        labels: { severity: warning }
+        annotations:
+          summary: The agent's table of series is full, so new series lose labels. Run `meshctl upgrade` on the host.
+
+  - name: ironmesh-servers
+    rules:
+      - alert: IronmeshServerDown
+        expr: up{job="ironmesh-servers"} == 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: The config server is down, or it refuses the token. Certificates expire without a server.
+      - alert: IronmeshStoreUnreachable
+        expr: ironmesh_server_ready == 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: The config server cannot reach Consul, so it stores no changes.
+      - alert: IronmeshAuthorityExpiring
+        expr: |
+          citadel_server_root_cert_expiry_timestamp - time() < 180 * 86400
+          or citadel_server_cert_chain_expiry_timestamp - time() < 90 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: The root or the intermediate certificate of the mesh expires soon. Read the server's log.
+      - alert: IronmeshGatewayCertificateExpiring
+        expr: min by (name) (ironmesh_server_gateway_certificate_expiry_timestamp_seconds) - time() < 2 * 86400
+        labels: { severity: critical }
+        annotations:
+          summary: The certificate of a gateway expires within two days. Run `meshctl status`.
+      - alert: IronmeshScrapeTokenExpiring
+        expr: min(ironmesh_server_scrape_token_expiry_timestamp_seconds) - time() < 14 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: Prometheus' token expires within 14 days. Run `meshctl operator extend prometheus`.

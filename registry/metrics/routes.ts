@@ -1,0 +1,130 @@
+// What Prometheus asks a config server: its metrics, and the list of agents. Both need an operator token with the role `read`.
+import { X509Certificate } from "node:crypto";
+import { Hono } from "hono";
+import { METRICS_PORT } from "../../agent/api/admin.ts";
+import { processFamilies } from "../../agent/observe/process-metrics.ts";
+import {
+  type Family,
+  familyOf,
+  PROMETHEUS_TEXT,
+  prometheusPieces,
+} from "../../agent/observe/prometheus.ts";
+import { addressBlocks, isBlock } from "../../agent/policy/address-block.ts";
+import type { Issuer } from "../ca/issuer.ts";
+import type { SecretBook } from "../credentials/kept-secrets.ts";
+import { refuse } from "../http/answers.ts";
+import { type DoorDeps, type OperatorEnv, onlyOperators } from "../http/only-operators.ts";
+import type { Hub } from "../push/hub.ts";
+import type { ServerMeter } from "./server-meter.ts";
+import { targetsOf } from "./targets.ts";
+
+export interface MetricsRoutesDeps extends DoorDeps {
+  readonly hub: Hub;
+  readonly issuer: Issuer;
+  readonly meter: ServerMeter;
+  readonly secrets: SecretBook;
+  readonly version: string;
+  /** This server reaches its store. */
+  isReady(): boolean;
+}
+
+/** Each host names its own version. Rarer ones count as `(other)`. */
+const VERSIONS_MAX = 16;
+
+/** Mount it after operatorRoutes(), whose check of the token covers all of /v1. */
+export function metricsRoutes(deps: MetricsRoutesDeps) {
+  return new Hono<OperatorEnv>()
+    .get("/metrics", onlyOperators(deps), async (c) => {
+      const families = [
+        ...processFamilies("pilot", deps.version),
+        ...deps.meter.families,
+        ...hostFamilies(deps),
+        ...(await expiryFamilies(deps, c.get("self").expiresAtMs)),
+      ];
+      return c.body([...prometheusPieces(families)].join(""), 200, {
+        "content-type": PROMETHEUS_TEXT,
+      });
+    })
+    .get("/v1/prometheus/targets", (c) => {
+      const port = c.req.query("port") ?? String(METRICS_PORT);
+      const blocks = c.req.queries("network") ?? [];
+      const unknown = Object.keys(c.req.query()).find((key) => key !== "port" && key !== "network");
+      if (unknown !== undefined)
+        return refuse(c, 400, "invalid_query", "the parameters are port and network");
+      if (!/^[1-9][0-9]{0,4}$/.test(port) || Number(port) > 65_535)
+        return refuse(c, 400, "invalid_query", "port must be a number from 1 to 65535");
+      if (!blocks.every(isBlock))
+        return refuse(
+          c,
+          400,
+          "invalid_query",
+          "network must be an address block such as 10.0.0.0/8",
+        );
+      // An empty list would make Prometheus drop all targets. After an error it keeps them.
+      const hosts = deps.hub.latest?.hosts;
+      if (hosts === undefined) return refuse(c, 503, "starting", "the server has no state yet");
+      return c.json(targetsOf(hosts, { port: Number(port), network: addressBlocks(blocks) }));
+    });
+}
+
+function hostFamilies({ hub, isReady }: MetricsRoutesDeps): Family[] {
+  const { latest } = hub;
+  const sessions = [...hub.seated];
+  const counts = [...Map.groupBy(sessions, ({ agentVersion }) => agentVersion)]
+    .map(([version, all]) => [{ version }, all.length] as const)
+    .sort((a, b) => b[1] - a[1]);
+  const others = counts.slice(VERSIONS_MAX).reduce((sum, [, count]) => sum + count, 0);
+  const named = counts.slice(0, VERSIONS_MAX);
+  const behind = sessions.filter(({ acked }) => acked !== latest?.position).length;
+  const gauge = (name: string, help: string, value: number): Family =>
+    familyOf(name, "gauge", help, value);
+  return [
+    // No version has brackets.
+    familyOf("pilot_xds", "gauge", "Agents connected to this server.", [
+      ...named,
+      [{ version: "(other)" }, others],
+    ]),
+    gauge("pilot_services", "Services of the mesh.", latest?.facts.services.size ?? 0),
+    gauge("ironmesh_server_hosts", "Member hosts of the mesh.", latest?.hosts.length ?? 0),
+    gauge(
+      "ironmesh_server_agents_behind",
+      "Connected agents that do not run the newest version.",
+      behind,
+    ),
+    gauge("ironmesh_server_ready", "1 if this server reaches its store.", Number(isReady())),
+  ];
+}
+
+async function expiryFamilies(
+  { issuer, secrets, store, clock }: MetricsRoutesDeps,
+  tokenExpiresAtMs: number | undefined,
+): Promise<Family[]> {
+  const expiryOf = (pem = ""): number => Date.parse(new X509Certificate(pem).validTo) / 1_000;
+  const { credentialsEnding = [] } = secrets.endingSoon(await store.state(), clock.wallMs());
+  return [
+    familyOf(
+      "citadel_server_root_cert_expiry_timestamp",
+      "gauge",
+      "When the root certificate expires.",
+      expiryOf(issuer.trustBundle[0]),
+    ),
+    familyOf(
+      "citadel_server_cert_chain_expiry_timestamp",
+      "gauge",
+      "When the intermediate certificate expires.",
+      expiryOf(issuer.intermediatePem),
+    ),
+    familyOf(
+      "ironmesh_server_gateway_certificate_expiry_timestamp_seconds",
+      "gauge",
+      "When a gateway's certificate expires. Lists only those in use that expire soon.",
+      credentialsEnding.map(({ name, notAfterMs }) => [{ name }, notAfterMs / 1_000]),
+    ),
+    familyOf(
+      "ironmesh_server_scrape_token_expiry_timestamp_seconds",
+      "gauge",
+      "When the token of this scrape expires.",
+      tokenExpiresAtMs === undefined ? [] : tokenExpiresAtMs / 1_000,
+    ),
+  ];
+}

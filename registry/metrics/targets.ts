@@ -1,0 +1,46 @@
+// Prometheus' HTTP service discovery (prometheus.io/docs/prometheus/latest/http_sd): one target for each member host.
+// The list comes from the store alone. So all servers give the same list, a dead host stays in it, and no host can name a third party.
+import { isIpv6Text } from "../../agent/base/ip-text.ts";
+import type { AddressBlocks } from "../../agent/policy/address-block.ts";
+import type { HostRecord } from "../store/store.ts";
+
+export interface TargetGroup {
+  readonly targets: readonly string[];
+  readonly labels: { readonly [name: string]: string };
+}
+
+export interface TargetQuery {
+  readonly port: number;
+  /** Of a host's addresses, one in these blocks is preferred. */
+  readonly network: AddressBlocks;
+}
+
+/** Host labels, which only operators set. */
+const ADDRESS_LABEL = "ironmesh.dev/metrics-address";
+const SCRAPE_LABEL = "prometheus.io/scrape";
+
+export function targetsOf(
+  hosts: readonly HostRecord[],
+  { port, network }: TargetQuery,
+): TargetGroup[] {
+  return hosts.flatMap(({ name, addresses, labels = {}, group }): TargetGroup[] => {
+    const address =
+      labels[ADDRESS_LABEL] || (addresses.find((one) => network.has(one)) ?? addresses[0]);
+    if (address === undefined || labels[SCRAPE_LABEL] === "false") return [];
+    const meta = Object.entries(labels).map(([key, value]) => [
+      `__meta_ironmesh_label_${key.replaceAll(/\W/g, "_")}`,
+      value,
+    ]);
+    return [
+      {
+        targets: [`${isIpv6Text(address) ? `[${address}]` : address}:${port}`],
+        // The name outlives a change of address, so the host's series go on.
+        labels: {
+          instance: name,
+          __meta_ironmesh_group: group?.name ?? "",
+          ...Object.fromEntries(meta),
+        },
+      },
+    ];
+  });
+}
