@@ -4,9 +4,10 @@
 import { availableParallelism } from "node:os";
 import type { AgentStatus } from "./api/admin.ts";
 import { type Clock, type Random, SeededRandom, type Timers } from "./base/clock.ts";
-import { LineLog, type Log } from "./base/log.ts";
+import type { Log } from "./base/log.ts";
 import { err } from "./base/result.ts";
 import { FIRST_RULES_SLOT, type SharedSlots } from "./base/slots.ts";
+import { AgentLogs } from "./control/agent-logs.ts";
 import { AGENT_VERSION, type AgentOptions } from "./control/agent-options.ts";
 import { BuildSwitch, troubleOf } from "./control/build-switch.ts";
 import { ContainerWatch } from "./control/container-watch.ts";
@@ -30,6 +31,7 @@ import { ThreadCount } from "./control/thread-count.ts";
 import type { FromThread, ThreadKeys, ToThread } from "./control/thread-messages.ts";
 import { Upgrade } from "./control/upgrade.ts";
 import { Waiters } from "./control/waiters.ts";
+import type { WatchDesk } from "./control/watch-desk.ts";
 import { isWindow, Windows } from "./control/windows.ts";
 import type { AdminSource } from "./observe/admin.ts";
 import { findBuilds, signalProcess } from "./os/builds.ts";
@@ -81,7 +83,9 @@ export class Agent {
   readonly #clock = systemClock();
   readonly #timers = systemTimers();
   readonly #random = new SeededRandom(crypto.getRandomValues(new Int32Array(1))[0] as number);
-  readonly #log: LineLog;
+  readonly #logs: AgentLogs;
+  readonly #log: Log;
+  #watches: WatchDesk | undefined;
   /** What most parts are given. */
   readonly #deps: {
     readonly clock: Clock;
@@ -135,10 +139,11 @@ export class Agent {
     this.#manager = manager;
     const { notifySocket } = manager;
     this.#notifier = notifySocket === undefined ? undefined : new Notifier(notifySocket);
-    this.#log = new LineLog(options.logLevel, {
-      write: (line) => process.stderr.write(line),
-      wallMs: () => this.#clock.wallMs(),
+    this.#logs = new AgentLogs(options, {
+      ...{ clock: this.#clock, timers: this.#timers },
+      onLevel: () => this.#threads.followLogLevel(),
     });
+    this.#log = this.#logs.log;
     this.#deps = {
       clock: this.#clock,
       timers: this.#timers,
@@ -187,7 +192,8 @@ export class Agent {
       issuerKeys: this.#issuerKeys,
       spawn: (events) => startThread<FromThread, ToThread>(events),
       closeLeftBehind: (left, sets) => this.#closeLeftBehind(left, sets),
-      writeAccess: (lines) => process.stdout.write(lines),
+      writeAccess: (...batch) => this.#logs.writeAccess(...batch),
+      onWatched: (turn, calls) => this.#watches?.heard(turn, calls),
       onFewer: () => this.#tidy.soon(), // what it left here
       onHostLost: (host) => this.#pool.lose(host),
       onHeartbeatNews: (news) => this.#pool.hearHeartbeats(news),
@@ -274,7 +280,11 @@ export class Agent {
     this.#metrics = new MetricsExport(options, {
       ...this.#deps,
       control: () => this.#control,
-      series: () => [...this.#threads.series, ...this.#generations.older.series],
+      series: () => [
+        ...this.#threads.series,
+        ...this.#generations.older.series,
+        ...this.#logs.series,
+      ],
       status: () => this.#status(),
       isReady: () => this.#isReady,
     });
@@ -375,7 +385,8 @@ export class Agent {
     const { own } = this.#generations;
     return this.#builds
       .until(Promise.race([this.#upgrade.over, own.abandoned]))
-      .then(() => own.close());
+      .then(() => own.close())
+      .then(() => this.#logs.flush());
   }
 
   /** Resolves in an old process when the serving agent stops. */
@@ -417,6 +428,7 @@ export class Agent {
         slots: this.#slots,
         pool: this.#pool.list,
         explain: (id) => this.#desk.explain(id),
+        watch: (watch) => this.#watch(watch),
         upgrade: (order) => this.#builds.order(order),
         onKeys: (keys) => this.#useKeys(keys),
         onSnapshot: (snapshot) => this.#serve(snapshot),
@@ -514,6 +526,13 @@ export class Agent {
       () => this.#serving?.epoch === epoch && this.#serving.version === version,
     );
     this.#moves.serve();
+    const { services, endpoints } = snapshot;
+    this.#log.debug("data threads serve a version", {
+      version,
+      workloads: workloads.length,
+      unpackedServices: services.length,
+      unpackedEndpoints: endpoints.length,
+    });
     this.#hasHeardServer = this.#control !== undefined;
     await this.#taken.follow();
     this.#slots.write(FIRST_RULES_SLOT, 0);
@@ -551,6 +570,17 @@ export class Agent {
     return this.#serving !== undefined && this.#threads.allServe && this.#redirect.isReady;
   }
 
+  async #watch(watch: unknown): ReturnType<WatchDesk["read"]> {
+    const { WatchDesk } = await import("./control/watch-desk.ts");
+    this.#watches ??= new WatchDesk({
+      ...this.#deps,
+      threads: () => this.#threads.all.filter((one) => !one.isDrained).map(({ handle }) => handle),
+      unseenConnections: () =>
+        this.#generations.older.status.reduce((sum, one) => sum + one.connections, 0),
+    });
+    return this.#watches.read(watch);
+  }
+
   /** For operators' questions. */
   #wholeSnapshot(): Snapshot | undefined {
     const snapshot = this.#control?.plane.snapshot;
@@ -579,6 +609,7 @@ export class Agent {
       metrics: (inSeconds) => this.#metrics.scrape(inSeconds),
       isReady: () => this.#isReady,
       setAccessLog: (mode) => this.#threads.setAccessLog(mode),
+      setLogLevel: (level, forMs) => this.#logs.setLevel(level, forMs),
       fault: (thread, kind) => {
         if (!this.#options.takesFaults) return "not_allowed";
         return this.#threads.fault(thread, kind) ? "done" : "no_such_thread";
@@ -627,6 +658,7 @@ export class Agent {
         this.#issuerKeys.trouble,
         ...this.#metrics.troubles,
         ...this.#probes.troubles,
+        ...this.#logs.troubles,
       ].filter((one) => !!one),
     };
   }
@@ -660,7 +692,7 @@ export class Agent {
     this.#windows.close();
     await this.#generations.own.close();
     await this.#threads.stop();
-    await this.#pool.stop();
+    await Promise.all([this.#pool.stop(), this.#logs.flush()]);
   }
 
   /** Undefined: no process follows this one. An idle agent does not ask the manager. */

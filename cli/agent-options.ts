@@ -1,8 +1,9 @@
 // The words after `meshctl agent` (and `meshctl redirect`, which must see the host as the agent does). Parsed by the runtime's own
 // parseArgs: an agent does not pay for the CLI's packages.
 
+import { resolve } from "node:path";
 import { parseArgs } from "node:util";
-import { ADMIN_SOCKET, METRICS_PORT } from "../agent/api/admin.ts";
+import { ADMIN_SOCKET, LOG_DIR, METRICS_PORT } from "../agent/api/admin.ts";
 import { SYSTEM_NAMESPACE } from "../agent/api/spiffe.ts";
 import { ipFamily } from "../agent/base/ip-text.ts";
 import { wordsOfConfigFile } from "./config-file.ts";
@@ -29,6 +30,7 @@ export interface AgentOptions {
   readonly tlsResumption: "auto" | "never";
   readonly accessLog: "off" | "on" | "errors";
   readonly logLevel: "error" | "warn" | "info" | "debug";
+  readonly logDir: string;
   readonly connectionsMax: number;
   readonly http: {
     readonly headersMax: number;
@@ -106,6 +108,10 @@ const ABOUT: Readonly<Record<string, About>> = {
   "access-log": {
     value: "<which>",
     prose: "off, on or errors: JSON lines on standard output (default off)",
+  },
+  "log-dir": {
+    value: "<dir>",
+    prose: `the only place for log files that the MeshConfig names (default ${LOG_DIR})`,
   },
   "log-level": { value: "<level>", prose: "error, warn, info or debug (default info)" },
   "connections-max": {
@@ -200,6 +206,10 @@ export const agentHelp = (): string =>
 export function parseAgentOptions(words: readonly string[]): AgentOptions {
   const options = { ...parseGiven(withConfig(words)), words: ["agent", ...words] };
   checkExclusions(options);
+  if (`${resolve(options.logDir)}/`.startsWith(`${resolve(options.stateDir)}/`))
+    throw usage(
+      "--log-dir must be outside of --state-dir, so that no log can replace the agent's state",
+    );
   return options;
 }
 
@@ -282,6 +292,7 @@ const placesOf = (one: (name: string) => string | undefined) => ({
   adminSocket: one("admin-socket") ?? ADMIN_SOCKET,
   containersSocket: one("containers-socket") ?? CONTAINERS_SOCKET,
   adminGroup: one("admin-group"),
+  logDir: one("log-dir") ?? LOG_DIR,
 });
 
 function httpOptions(one: (name: string) => string | undefined): AgentOptions["http"] {

@@ -54,6 +54,7 @@ beforeAll(async () => {
     renew: () => 0,
     fault: () => "not_allowed" as const,
     setAccessLog: () => {},
+    setLogLevel: () => {},
   };
   server = serveLocally(listenLocally(admin), (method, target) =>
     answerAdmin(source, method, target),

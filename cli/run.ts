@@ -1,5 +1,6 @@
 // The command line as a whole: which commands there are, and the one place where what failed becomes words and an exit code.
 // 0: done. 1: failed, or differences found. 2: asked wrongly.
+
 import { Command, CommanderError } from "commander";
 import { addAdopt } from "./commands/adopt.ts";
 import { addAgent } from "./commands/agent.ts";
@@ -33,6 +34,7 @@ import { addSecret } from "./commands/secret.ts";
 import { addServer } from "./commands/server.ts";
 import { addStat } from "./commands/stat.ts";
 import { addStatus } from "./commands/status.ts";
+import { addLogs, addTap } from "./commands/tap.ts";
 import { addToken } from "./commands/token.ts";
 import { addTop } from "./commands/top.ts";
 import { addUpgrade } from "./commands/upgrade.ts";
@@ -69,6 +71,8 @@ const COMMANDS: readonly AddCommand[] = [
   addEdges,
   addStat,
   addTop,
+  addTap,
+  addLogs,
   addRollout,
   addDashboard,
   addMembers,

@@ -68,6 +68,7 @@ import type {
   UpgradesRequest,
   UpgradesResponse,
 } from "../agent/api/upgrades.ts";
+import type { WatchedCalls, WatchRequest, WatchResponse } from "../agent/api/watches.ts";
 import type { Problem } from "../agent/base/result.ts";
 import type { Context } from "./contexts.ts";
 import { type Answer, exchange } from "./exchange.ts";
@@ -108,10 +109,12 @@ export interface ResourceFilter {
 export class ServerClient {
   readonly #url: URL;
   readonly #context: Pick<Context, "caPem" | "token">;
+  readonly #timeoutMs: number | undefined;
   #warn: ((text: string) => void) | undefined;
 
-  /** `warn` is told once if the operator's token ends soon. */
-  constructor(context: Context, warn?: (text: string) => void) {
+  /** `warn` is told once if the operator's token ends soon. `timeoutMs`: for the handshake, and again for the answer. */
+  constructor(context: Context, warn?: (text: string) => void, timeoutMs?: number) {
+    this.#timeoutMs = timeoutMs;
     this.#url = parseServerUrl(context.server);
     this.#context = context;
     this.#warn = warn;
@@ -318,6 +321,14 @@ export class ServerClient {
     return this.#call("POST", "/v1/upgrades/traffic", request);
   }
 
+  startWatch(request: WatchRequest): Promise<WatchResponse> {
+    return this.#call("POST", "/v1/watches", request);
+  }
+
+  watchedCalls(ticket: string): Promise<WatchedCalls> {
+    return this.#call("POST", "/v1/watches/calls", { ticket });
+  }
+
   decision(id: string): Promise<DecisionAnswer> {
     return this.#call("GET", `/v1/decisions/${encodeURIComponent(id)}`);
   }
@@ -356,7 +367,7 @@ export class ServerClient {
   }
 
   async #exchange(method: string, path: string, body?: unknown): Promise<Answer> {
-    const socket = await dialServer(this.#url, this.#context.caPem);
+    const socket = await dialServer(this.#url, this.#context.caPem, { timeoutMs: this.#timeoutMs });
     const request = {
       method,
       path,
@@ -364,13 +375,15 @@ export class ServerClient {
       headers: { authorization: `Bearer ${this.#context.token}` },
       ...(body === undefined ? {} : { body: JSON.stringify(body) }),
     };
-    return exchange(socket, request, ANSWER_TIMEOUT_MS).catch((error: unknown) => {
-      const why = error instanceof Error ? error.message : String(error);
-      throw new CommandFailure(
-        `${method} ${path} at ${this.#url.host}: ${why}`,
-        "ask again; if it was a write, `meshctl get` or `meshctl diff` tells whether it took place",
-      );
-    });
+    return exchange(socket, request, this.#timeoutMs ?? ANSWER_TIMEOUT_MS).catch(
+      (error: unknown) => {
+        const why = error instanceof Error ? error.message : String(error);
+        throw new CommandFailure(
+          `${method} ${path} at ${this.#url.host}: ${why}`,
+          "ask again; if it was a write, `meshctl get` or `meshctl diff` tells whether it took place",
+        );
+      },
+    );
   }
 }
 

@@ -40,7 +40,7 @@ export class ServerNotTrusted extends CommandFailure {
 
 export interface DialOptions {
   /** Default CONNECT_TIMEOUT_MS. */
-  readonly timeoutMs?: number;
+  readonly timeoutMs?: number | undefined;
   /** PEM: the host's own certificate, for what hosts alone may ask. */
   readonly own?: { readonly cert: string; readonly key: string };
 }

@@ -5,6 +5,8 @@ export interface Terminal {
   out(text: string): void;
   /** A line for standard error: progress, warnings, what went wrong. */
   err(text: string): void;
+  /** Standard output has no reader any more. */
+  readonly isOutClosed?: boolean;
   readonly isColour: boolean;
   readonly env: Readonly<Record<string, string | undefined>>;
   readStdin(): Promise<string>;
@@ -16,8 +18,17 @@ export interface Terminal {
 
 /** The process's own. Colour only for people: on a TTY, without NO_COLOR (no-color.org). */
 export function processTerminal(): Terminal {
+  let isOutClosed = false;
   const { stdout, stderr, stdin, env } = process;
+  // The reader of the pipe has left, as in `meshctl tap | head`.
+  stdout.on("error", (cause: NodeJS.ErrnoException) => {
+    if (cause.code !== "EPIPE") throw cause;
+    isOutClosed = true;
+  });
   return {
+    get isOutClosed() {
+      return isOutClosed;
+    },
     out: (text) => void stdout.write(`${text}\n`),
     err: (text) => void stderr.write(`${text}\n`),
     isColour: stdout.isTTY === true && !env["NO_COLOR"] && env["TERM"] !== "dumb",

@@ -226,7 +226,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     const app = createApp({
       ...{ store, mesh, hub, edges, issuer, clock, log, limits },
       ...adoption,
-      ...{ secrets, orders, people, logins },
+      ...{ secrets, orders, people, logins, vault },
       joins: new JoinBatches({
         ...deps,
         commit: (uses) => mesh.join(...uses),
@@ -235,6 +235,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       version,
       answered: (route, status) => meter.answered(route, status),
       servers: () => presence.urls,
+      otherServers: () => presence.others,
       isReady: () => presence.isReady,
       members: () => gossip?.members ?? [],
       rollouts: () => rollouts?.views() ?? [],

@@ -12,7 +12,7 @@ import { hashOfSecret } from "./ca/secrets.ts";
 import { tokenFields } from "./http/operator-token.ts";
 
 /** `host`: a host's certificate or a join token opens the route, and no operator's token does. */
-const ROUTES: { readonly [route: string]: "read" | "write" | "admin" | "host" | "open" } = {
+const ROUTES: { readonly [route: string]: "read" | "write" | "tap" | "admin" | "host" | "open" } = {
   "POST /v1/login": "read",
   "GET /v1/resources": "read",
   "POST /v1/validate": "read",
@@ -38,6 +38,8 @@ const ROUTES: { readonly [route: string]: "read" | "write" | "admin" | "host" | 
   "GET /v1/oidc": "read",
   "GET /v1/prometheus/targets": "read",
   "POST /v1/logout": "read",
+  "POST /v1/watches": "tap",
+  "POST /v1/watches/calls": "tap",
   "POST /v1/apply": "write",
   "DELETE /v1/resources/:apiVersion/:kind/:namespace/:name": "write",
   "POST /v1/rollouts/:namespace/:name": "write",
@@ -117,7 +119,7 @@ test("each route admits its role and no lower one; a route that names no role ad
       route,
       need === "open",
       need === "open" || need === "read",
-      need !== "admin",
+      need !== "admin" && need !== "tap",
       true,
     ]);
   }

@@ -4,6 +4,7 @@ import type { ClosedPart } from "./session.ts";
 import type { HostBuilds } from "./upgrades.ts";
 
 export const ADMIN_SOCKET = "/run/ironmesh/admin.sock";
+export const LOG_DIR = "/var/log/ironmesh";
 export const METRICS_PORT = 15020;
 
 export interface AgentStatus {
@@ -112,6 +113,8 @@ export const ADMIN_PATHS = {
   decisions: "/decisions/",
   ready: "/healthz/ready",
   accessLog: "/access-log",
+  /** PUT ?level=debug&seconds=600: the level of the options returns afterwards. */
+  logLevel: "/log-level",
   /** Asks for new certificates now; answers how many: they come one after the other. */
   renew: "/renew",
   /** PUT: see `meshctl upgrade`. Answers with the new process's id once it serves. */

@@ -1,6 +1,8 @@
 // ironmesh.dev/v1 MeshConfig: what holds for the whole mesh, in the words of Istio's MeshConfig, which its users write into a ConfigMap or
 // an IstioOperator. https://istio.io/latest/docs/reference/config/istio.mesh.v1alpha1/
+
 import * as z from "zod";
+import { logProviders, meshFormat, meshLogFields } from "./log-providers.ts";
 import { openTelemetryProvider } from "./otlp-provider.ts";
 import { providerService } from "./provider-service.ts";
 import { across, duration, fields, filledList, list, nonEmpty } from "./schema-parts.ts";
@@ -107,6 +109,7 @@ const extensionProvider = fields(
         "An authority that is asked by a request like the client's: 200 allows, 5xx is a failure, any other answer is what the client gets.",
       ),
     opentelemetry: openTelemetryProvider.optional().describe("A collector that receives OTLP."),
+    ...logProviders,
   },
   {
     notYet: {
@@ -116,10 +119,8 @@ const extensionProvider = fields(
       stackdriver: BY_OTLP,
       lightstep: BY_OTLP,
       prometheus: "",
-      envoyHttpAls: "",
-      envoyTcpAls: "",
-      envoyFileAccessLog: "",
-      envoyOtelAls: "",
+      envoyHttpAls: "write `envoyOtelAls`",
+      envoyTcpAls: "write `envoyOtelAls`",
     },
   },
 ).check(
@@ -186,18 +187,24 @@ export const meshConfigSpec = fields(
           .max(1, { error: "must name one provider: let its collector forward to the others" })
           .optional()
           .describe("An `opentelemetry` provider. With it, all workloads are traced."),
+        accessLogging: list(nonEmpty)
+          .max(8)
+          .optional()
+          .describe(
+            "Providers of access logs, or `envoy` for standard output. With them, all workloads are logged.",
+          ),
       },
-      { notYet: { metrics: "", accessLogging: "" } },
+      { notYet: { metrics: "" } },
     )
       .optional()
       .describe("Providers for workloads whose Telemetry resources name none."),
+    ...meshLogFields,
   },
   {
     notYet: {
       defaultConfig:
         "write numTrustedProxies into the Workload behind the proxies, and tracing into a Telemetry",
       enableTracing: "remove it; a Telemetry or `defaultProviders.tracing` turns tracing on",
-      accessLogFile: `start agents with \`--access-log on\``,
       connectTimeout: "write connectionPool.tcp.connectTimeout into a DestinationRule",
       trustDomain: "start the config server with `--trust-domain`",
       trustDomainAliases: "",
@@ -207,6 +214,11 @@ export const meshConfigSpec = fields(
       meshMTLS: "",
     },
   },
+).check(
+  across((spec, report) => {
+    const format = meshFormat(spec);
+    if (!format.ok) report(format.error, "accessLogFormat");
+  }),
 );
 export type MeshConfigSpec = z.infer<typeof meshConfigSpec>;
 export type ExtensionProviderSpec = NonNullable<MeshConfigSpec["extensionProviders"]>[number];

@@ -171,6 +171,8 @@ export interface OperatorView {
   readonly isReadOnly: boolean;
   /** Namespaces of a writer. Absent: a reader or an admin. */
   readonly writes?: readonly string[];
+  /** Namespaces of its `tap:` roles. Absent: none. */
+  readonly taps?: readonly string[];
   readonly createdAtMs: number;
   /** Absent: the server itself. */
   readonly createdBy?: string;

@@ -33,7 +33,7 @@ const headers = list(
 const timeout = duration.optional().describe("Time limit of one export request. Default 10s.");
 
 /** Fields of every provider that exports by OTLP. */
-const otlpEndpoint = {
+export const otlpEndpoint = {
   ...providerService("collector"),
   grpc: fields({ timeout, initialMetadata: headers })
     .optional()

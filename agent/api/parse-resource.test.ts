@@ -488,8 +488,8 @@ test("MeshConfig: the mesh has one, and what it cannot do yet is refused by name
     "metadata.name must be mesh: the mesh has one MeshConfig",
     "metadata.namespace must be istio-system: the mesh has one MeshConfig",
   ]);
-  expect(config({ accessLogFile: "/dev/stdout" })).toEqual([
-    "spec.accessLogFile is not supported yet: start agents with `--access-log on`",
+  expect(config({ rootNamespace: "other" })).toEqual([
+    "spec.rootNamespace is not supported yet: it is istio-system",
   ]);
 });
 

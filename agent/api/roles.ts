@@ -2,19 +2,23 @@
 import { ROOT_NAMESPACE } from "./resource.ts";
 import { SYSTEM_NAMESPACE } from "./spiffe.ts";
 
-export type Role = "read" | `write:${string}` | "admin";
+export type Role = "read" | `write:${string}` | `tap:${string}` | "admin";
 
 /** Roles of one token or one binding. */
 export const ROLES_MAX = 64;
 
 const WRITE = "write:";
+const TAP = "tap:";
 const NAMESPACE = /^[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?$/;
 
 /** Why the text is no role, as the end of a sentence. Undefined: it is a role. */
 export function roleProblem(text: string): string | undefined {
   if (text === "read" || text === "admin") return undefined;
+  if (text === `${TAP}*` || (text.startsWith(TAP) && NAMESPACE.test(text.slice(TAP.length))))
+    return undefined;
   const namespace = text.startsWith(WRITE) ? text.slice(WRITE.length) : "";
-  if (!NAMESPACE.test(namespace)) return "must be read, write:NAMESPACE or admin";
+  if (!NAMESPACE.test(namespace))
+    return "must be read, write:NAMESPACE, tap:NAMESPACE, tap:* or admin";
   if (namespace === ROOT_NAMESPACE || namespace === SYSTEM_NAMESPACE)
     return `names ${namespace}, whose resources apply to the whole mesh: use the role admin`;
   return undefined;
@@ -28,9 +32,19 @@ export const writerOf = (namespace: string): Role => `${WRITE}${namespace}`;
 export const writtenBy = (roles: readonly Role[]): string[] =>
   roles.filter((role) => role.startsWith(WRITE)).map((role) => role.slice(WRITE.length));
 
-/** Sorted, and without roles that another role includes. Empty stays empty: no access. */
+export const tapperOf = (namespace: string): Role => `${TAP}${namespace}`;
+
+/** The namespaces of the `tap:` roles; `*`: all. */
+export const tappedBy = (roles: readonly Role[]): string[] =>
+  roles.filter((role) => role.startsWith(TAP)).map((role) => role.slice(TAP.length));
+
+/** Whether these roles may see single calls of a namespace, by `meshctl tap` or `meshctl logs`. A writer may not. */
+export const mayTap = (roles: readonly Role[], namespace: string): boolean =>
+  isAdmin(roles) || roles.includes(tapperOf("*")) || roles.includes(tapperOf(namespace));
+
+/** Sorted, and without `read` beside a role that includes it. Empty stays empty: no access. */
 export function leastRoles(roles: readonly Role[]): Role[] {
   if (isAdmin(roles)) return ["admin"];
-  const writers = [...new Set(writtenBy(roles))].sort().map(writerOf);
-  return writers.length > 0 || roles.length === 0 ? writers : ["read"];
+  const others = [...new Set(roles)].filter((role) => role !== "read").sort();
+  return others.length > 0 || roles.length === 0 ? others : ["read"];
 }

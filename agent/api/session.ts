@@ -10,6 +10,7 @@ import type { GossipView, MemberChange } from "./gossip.ts";
 import type { RolloutReport, RolloutStatus } from "./rollout-status.ts";
 import type { ServerList } from "./server-list.ts";
 import type { UpgradeOrder, UpgradeReply } from "./upgrades.ts";
+import type { WatchReply } from "./watches.ts";
 
 export const SERVER_PORT = 15010;
 export const UNIT_BYTES_MAX = 1_048_576;
@@ -207,6 +208,7 @@ export type AgentMessage =
   /** Every second or so while a rollout has requests for both versions. */
   | RolloutReport
   | UpgradeReply
+  | WatchReply
   | DecisionReply;
 
 /** To a server's `decision`, whose `turn` it repeats: an answer, or one sentence why there is none. */
@@ -239,6 +241,8 @@ export type ServerMessage =
   | ServerList
   /** To agents that speak it; see upgrades.ts. */
   | { readonly type: "upgrade"; readonly turn: number; readonly order: UpgradeOrder }
+  /** To agents that speak it: a Watch of watches.ts, which the agent checks when it answers. */
+  | { readonly type: "watch"; readonly turn: number; readonly watch: unknown }
   /** Why was that refused? To agents that speak it. */
   | { readonly type: "decision"; readonly turn: number; readonly id: string };
 

@@ -1,6 +1,8 @@
 // telemetry.istio.io Telemetry: what agents report about the traffic of workloads, and to which provider.
 // https://istio.io/latest/docs/reference/config/telemetry/
+
 import * as z from "zod";
+import { compileCallFilter } from "./call-filter.ts";
 import { headerName } from "./otlp-provider.ts";
 import { across, fields, labels, list, nonEmpty, percentValue } from "./schema-parts.ts";
 
@@ -94,6 +96,31 @@ const tracing = fields(
   },
 );
 
+const accessLogging = fields({
+  match: fields({ mode: workloadMode }).optional().describe("The calls that it applies to."),
+  providers: providerRefs
+    .max(8)
+    .optional()
+    .describe(
+      "Providers of access logs, or `envoy` for standard output. They replace all inherited ones. Default: the inherited ones, at last from the MeshConfig.",
+    ),
+  disabled: z.boolean().optional().describe("True: these providers log nothing."),
+  filter: fields({
+    expression: z
+      .string()
+      .max(1024)
+      .check(
+        across((expression, report) => {
+          const filter = compileCallFilter(expression);
+          if (!filter.ok) report(filter.error);
+        }),
+      )
+      .describe("In [a subset of CEL](logs.md#filters), such as `response.code >= 500`."),
+  })
+    .optional()
+    .describe("Logs only the calls that match. Default: all."),
+});
+
 const BY_SELECTOR = "write the labels of the Workload as selector";
 
 export const telemetrySpec = fields(
@@ -109,8 +136,12 @@ export const telemetrySpec = fields(
       .describe(
         "Spans of HTTP and gRPC requests. A later entry overrides the fields that it sets.",
       ),
+    accessLogging: list(accessLogging)
+      .max(8)
+      .optional()
+      .describe("Access logs. Of several entries for one provider, the last one holds."),
   },
-  { notYet: { targetRef: BY_SELECTOR, targetRefs: BY_SELECTOR, metrics: "", accessLogging: "" } },
+  { notYet: { targetRef: BY_SELECTOR, targetRefs: BY_SELECTOR, metrics: "" } },
 );
 export type TelemetrySpec = z.infer<typeof telemetrySpec>;
 export type TracingSpec = z.infer<typeof tracing>;

@@ -7,6 +7,8 @@ export interface Operator {
   readonly name: string;
   /** Empty: it has none. */
   readonly argument: string;
+  /** Longer values are cut. */
+  readonly length?: number | undefined;
 }
 
 /** Each operator replaced by its value. Undefined: it is not known yet, and stays, so that what is returned is a format again. */
@@ -23,12 +25,27 @@ export const fillFormat = (
     return isLast ? text : text.replaceAll("%", "%%");
   });
 
-/** Undefined: a percent sign stands where no operator does. */
-export function operatorsIn(format: string): readonly Operator[] | undefined {
-  const found: Operator[] = [];
-  const rest = format.replace(OPERATOR, (_, name?: string, argument = "") => {
-    if (name !== undefined) found.push({ name, argument });
-    return "";
-  });
-  return rest.includes("%") ? undefined : found;
+/** Literal texts and operators, in order. Undefined: a percent sign stands where no operator does. */
+export function partsOf(format: string): readonly (string | Operator)[] | undefined {
+  if (format.replace(OPERATOR, "").includes("%")) return undefined;
+  const parts: (string | Operator)[] = [];
+  let at = 0;
+  for (const found of format.matchAll(OPERATOR)) {
+    const [whole, name, argument = "", digits] = found;
+    const length = digits === undefined ? undefined : Number(digits);
+    parts.push(
+      format.slice(at, found.index),
+      name === undefined ? "%" : { name, argument, length },
+    );
+    at = found.index + whole.length;
+  }
+  return [...parts, format.slice(at)].filter((part) => part !== "");
 }
+
+export const operatorsIn = (format: string): readonly Operator[] | undefined =>
+  partsOf(format)?.filter((part) => typeof part !== "string");
+
+/** Of `ADDRESS:PORT`. */
+export const addressIn = (place: string): string =>
+  place.slice(0, place.lastIndexOf(":")).replace(/^\[|\]$/g, "");
+export const portIn = (place: string): string => place.slice(place.lastIndexOf(":") + 1);

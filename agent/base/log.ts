@@ -7,6 +7,8 @@ export type LogFields = {
 
 /** `error` means wake someone, `warn` degraded, `info` state changed, `debug` the rest. */
 export interface Log {
+  /** The data path checks this first, so that it builds no fields for a line that is dropped. */
+  readonly isDebug?: boolean;
   error(message: string, fields?: LogFields): void;
   warn(message: string, fields?: LogFields): void;
   info(message: string, fields?: LogFields): void;
@@ -23,15 +25,21 @@ export const inertJson = (json: string): string =>
 
 const RANK: Record<LogLevel, number> = { error: 0, warn: 1, info: 2, debug: 3 };
 
+export const isLogLevel = (text: string): text is LogLevel => Object.hasOwn(RANK, text);
+
 export class LineLog implements Log {
-  readonly #level: LogLevel;
+  level: LogLevel;
   readonly #write: (line: string) => void;
   readonly #wallMs: () => number;
 
   constructor(level: LogLevel, deps: { write(line: string): void; wallMs(): number }) {
-    this.#level = level;
+    this.level = level;
     this.#write = deps.write;
     this.#wallMs = deps.wallMs;
+  }
+
+  get isDebug(): boolean {
+    return this.level === "debug";
   }
 
   error(message: string, fields?: LogFields): void {
@@ -48,10 +56,19 @@ export class LineLog implements Log {
   }
 
   #line(level: LogLevel, message: string, fields: LogFields | undefined): void {
-    if (RANK[level] > RANK[this.#level]) return;
+    if (RANK[level] > RANK[this.level]) return;
     const time = new Date(this.#wallMs()).toISOString();
     this.#write(`${inertJson(JSON.stringify({ time, level, message, ...fields }))}\n`);
   }
 }
 
 export const SILENT_LOG: Log = { error() {}, warn() {}, info() {}, debug() {} };
+
+/** A destination of lines. No call blocks or throws; a failure is a rejected promise, and undefined means done. */
+export interface LineWriter {
+  /** Called before each write. */
+  open?(): Promise<void> | undefined;
+  /** Each line ends in a line feed. */
+  write(lines: string): Promise<void> | undefined;
+  close?(): void;
+}

@@ -37,6 +37,8 @@ export interface AgentOptions {
   readonly tlsResumption: "auto" | "never";
   readonly accessLog: AccessLogMode;
   readonly logLevel: LogLevel;
+  /** Resources can name log files in this directory only. */
+  readonly logDir: string;
   /** Downstream connections of all threads together. */
   readonly connectionsMax: number;
   readonly http: HttpOptions;

@@ -69,6 +69,7 @@ export interface ControlDeps {
   /** Absent: this host takes no steps of `meshctl adopt`. */
   readonly redirect?: RedirectView | undefined;
   readonly upgrade?: SessionDeps["upgrade"];
+  readonly watch?: SessionDeps["watch"];
   /** All keys to be used from now on; the host's own identity first. */
   onKeys(keys: ThreadKeys): void;
 }

@@ -1,10 +1,13 @@
 // One data thread as the main thread knows it, and what data-threads.ts is given to run them.
+
 import type { Clock, Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
+import type { ThreadCalls } from "../observe/call-watches.ts";
 import type { SeriesAnnouncement } from "../observe/series.ts";
 import type { LeftBehind } from "../os/left-behind.ts";
 import type { KeptDescriptor } from "../os/notify.ts";
 import type { RedirectedCall } from "../os/redirected-calls.ts";
+import type { LogDestination } from "../policy/telemetry.ts";
 import type { ToldKeys } from "../policy/tokens/issuer-keys.ts";
 import type { NameNews, ToldName } from "../policy/told-names.ts";
 import type { MovingFromThread } from "./moving-messages.ts";
@@ -15,7 +18,9 @@ import type { HeartbeatNews, ThreadConfig, ThreadEvents, ThreadHandle } from "./
 
 export interface DataThreadsDeps {
   spawn(events: ThreadEvents): ThreadHandle;
-  writeAccess(lines: string): void;
+  writeAccess(lines: string, dropped: number, to: LogDestination | undefined): void;
+  /** See watch-desk.ts. */
+  onWatched?(turn: number, calls: ThreadCalls): void;
   /** See FromThread. */
   onHostLost(host: string): void;
   readonly clock: Pick<Clock, "nowMs">;

@@ -138,6 +138,7 @@ export class DataThreads {
     const thread = newThread(this.#lives++, config, handle);
     const accessLog = this.#accessLog ?? config.accessLog;
     handle.send({ type: "start", config: { ...config, accessLog } });
+    if (this.#deps.log.isDebug) handle.send({ type: "debug", isOn: true });
     if (this.#keys !== undefined) handle.send({ type: "keys", keys: this.#keys });
     if (this.#snapshot !== undefined) thread.feed.offer(this.#snapshot);
     if (this.#containers !== undefined)
@@ -277,7 +278,10 @@ export class DataThreads {
         this.#deps.onMoving?.(thread, message);
         return;
       case "access":
-        this.#deps.writeAccess(message.lines);
+        this.#deps.writeAccess(message.lines, message.dropped, message.to);
+        return;
+      case "watch":
+        this.#deps.onWatched?.(message.turn, message.calls);
         return;
       case "log":
         this.#deps.log[message.level](message.message, {
@@ -349,6 +353,11 @@ export class DataThreads {
   setAccessLog(mode: AccessLogMode): void {
     this.#accessLog = mode;
     for (const thread of this.#threads) thread.handle.send({ type: "access_log", mode });
+  }
+  /** Call when the level of the log has changed. */
+  followLogLevel(): void {
+    const isOn = this.#deps.log.isDebug === true;
+    for (const thread of this.#threads) thread.handle.send({ type: "debug", isOn });
   }
   /** From now on each owes a turn of its loop. */
   ask(): void {

@@ -8,7 +8,7 @@ import { ConntrackSocket } from "../os/conntrack-socket.ts";
 import { hostAddresses } from "../os/host-facts.ts";
 import { KernelRules } from "../os/kernel-rules.ts";
 import { DnsLease } from "../os/redirect/lease.ts";
-import { hostRunner } from "../os/redirect/runner.ts";
+import { hostRunner, loggedRunner } from "../os/redirect/runner.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import {
   type AgentOptions,
@@ -71,7 +71,7 @@ export class HostRedirect {
         kernel: this.#kernel,
         conntrack: new ConntrackSocket(),
         hostAddresses,
-        runner: hostRunner(),
+        runner: loggedRunner(hostRunner(), deps.log),
         onRepaired: () => {
           this.#lease?.renewNow();
           this.#resolved.empty();

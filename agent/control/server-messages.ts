@@ -52,9 +52,12 @@ export function parseServerMessage(text: string): Result<ServerMessage, string> 
     case "upgrade": {
       const { turn } = message;
       const order = parseOrder(message["order"]);
-      if (typeof turn !== "number" || !Number.isSafeInteger(turn) || turn < 0 || !order)
-        return err("an upgrade order is malformed");
+      if (!isTurn(turn) || !order) return err("an upgrade order is malformed");
       return ok({ type: "upgrade", turn, order });
+    }
+    case "watch": {
+      const { turn, watch } = message;
+      return isTurn(turn) ? ok({ type: "watch", turn, watch }) : err("a watch without its turn");
     }
     case "servers":
       return parseServerList(message);
@@ -64,6 +67,9 @@ export function parseServerMessage(text: string): Result<ServerMessage, string> 
       return err("message of an unknown type");
   }
 }
+
+const isTurn = (turn: unknown): turn is number =>
+  typeof turn === "number" && Number.isSafeInteger(turn) && turn >= 0;
 
 function parseOrder(value: unknown): UpgradeOrder | undefined {
   const { action, build, trialSeconds } = (value ?? {}) as { readonly [name: string]: unknown };
@@ -83,8 +89,7 @@ function parseQuestion({
 }: {
   readonly [name: string]: unknown;
 }): Result<ServerMessage, string> {
-  if (typeof turn !== "number" || !Number.isSafeInteger(turn) || turn < 0)
-    return err("a decision without its turn");
+  if (!isTurn(turn)) return err("a decision without its turn");
   if (typeof id !== "string" || id.length > DECISION_ID_CHARS_MAX)
     return err("a decision without its id");
   return ok({ type: "decision", turn, id });

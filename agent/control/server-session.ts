@@ -24,6 +24,7 @@ import {
   type Unit,
 } from "../api/session.ts";
 import { SPEAKS_UPGRADES, type UpgradeOrder, type UpgradeReport } from "../api/upgrades.ts";
+import { SPEAKS_WATCHES, type WatchAnswer } from "../api/watches.ts";
 import { type Clock, type Random, SLACK_MS, type Timer, type Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import { ok, type Result } from "../base/result.ts";
@@ -77,6 +78,8 @@ export interface SessionDeps {
   readonly pool?: Pick<PoolList, "tags" | "replace" | "apply"> | undefined;
   /** Of what this host refused; undefined: it cannot be asked, and says so. */
   explain?: ((id: string) => Promise<Result<DecisionAnswer, string>>) | undefined;
+  /** For `meshctl tap` and `meshctl logs`. Undefined: this agent cannot be watched. */
+  watch?: ((watch: unknown) => Promise<Result<WatchAnswer, string>>) | undefined;
   /** Undefined: this agent accepts no upgrade orders. */
   upgrade?: ((order: UpgradeOrder) => Result<UpgradeReport, string>) | undefined;
   /** Undefined: this host keeps none, and says so. */
@@ -187,6 +190,7 @@ export class ServerSession {
     };
     this.#attempt = attempt;
     this.#become({ state: "connecting", server });
+    this.#deps.log.debug("connecting to a config server", { server });
     this.#timer = this.#deps.timers.after(connectTimeoutMs, () =>
       this.#fail(attempt, `no answer within ${connectTimeoutMs} ms`),
     );
@@ -221,6 +225,7 @@ export class ServerSession {
       ...(explain === undefined ? [] : [SPEAKS_DECISIONS]),
       ...(credentials === undefined ? [] : [SPEAKS_CREDENTIALS]),
       ...(this.#deps.upgrade === undefined ? [] : [SPEAKS_UPGRADES]),
+      ...(this.#deps.watch === undefined ? [] : [SPEAKS_WATCHES]),
       ...(this.#deps.choice === undefined ? [] : [SPEAKS_SERVERS]),
     ];
     const hello = { type: "hello", agentVersion, host, runs, ...plane.position, units } as const;
@@ -258,6 +263,14 @@ export class ServerSession {
       this.#fail(attempt, `the server sent nonsense: ${message.error}`);
       return;
     }
+    if (message.value.type === "watch") {
+      void this.#watch(attempt, message.value.turn, message.value.watch);
+      return;
+    }
+    this.#deps.log.debug("message from the config server", {
+      type: message.value.type,
+      chars: text.length,
+    });
     // One after the other, each a task of its own with its one catch.
     attempt.work = attempt.work.then(async () => {
       if (this.#attempt !== attempt) return;
@@ -282,7 +295,8 @@ export class ServerSession {
     else if (message.type === "servers") this.#choice.hear(message);
     else if (message.type === "credentials") await this.#deps.credentials?.hear(message);
     else if (message.type === "upgrade") this.#upgrade(attempt, message.turn, message.order);
-    else void this.#explain(attempt, message.turn, message.id); // versions do not wait for it
+    // Versions do not wait for an explanation.
+    else if (message.type === "decision") void this.#explain(attempt, message.turn, message.id);
   }
 
   /** After a failure the next hello names no list, so the server sends a whole one. */
@@ -296,6 +310,16 @@ export class ServerSession {
     if (done === undefined) return;
     const reply = done.ok ? { answer: done.value } : { error: done.error };
     this.#say(attempt, { type: "upgrade", turn, ...reply });
+  }
+
+  /** It waits for no version, and no version waits for it. */
+  async #watch(attempt: Attempt, turn: number, watch: unknown): Promise<void> {
+    const read = await this.#deps.watch?.(watch).catch((cause: unknown) => {
+      this.#deps.log.error("a watch failed: this is a bug", { cause: String(cause) });
+      return undefined;
+    });
+    const reply = read?.ok ? { answer: read.value } : { error: read?.error ?? "see its log" };
+    this.#say(attempt, { type: "watch", turn, ...reply });
   }
 
   async #explain(attempt: Attempt, turn: number, id: string): Promise<void> {
@@ -350,7 +374,15 @@ export class ServerSession {
     }
     const { manifest, signed, arrived } = verified.value;
     const { epoch, version } = manifest;
+    const startMs = this.#deps.clock.nowMs();
     const accepted = await this.#deps.plane.accept(manifest, signed, arrived);
+    const ms = Math.round(this.#deps.clock.nowMs() - startMs);
+    this.#deps.log.debug("version compiled", {
+      version,
+      newUnits: arrived.size,
+      isAccepted: accepted.ok,
+      ms,
+    });
     if (!accepted.ok && accepted.error.is === "unit_missing") {
       this.#fail(attempt, `${accepted.error.count} units of version ${version} are missing`);
       return;

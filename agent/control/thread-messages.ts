@@ -1,8 +1,10 @@
 // What the main thread and a data thread say to each other, and what a data thread is started with.
+import type { Watch } from "../api/watches.ts";
 import type { LogFields } from "../base/log.ts";
 import type { OriginalDestination } from "../base/net.ts";
 import type { HeartbeatPlan } from "../membership/heartbeats.ts";
 import type { AccessLogMode } from "../observe/access-log.ts";
+import type { ThreadCalls } from "../observe/call-watches.ts";
 import type { Decision } from "../observe/decision-book.ts";
 import type { SeriesAnnouncement } from "../observe/series.ts";
 import type { Belongings } from "../os/ffi.ts";
@@ -13,6 +15,7 @@ import type { KeptDescriptor } from "../os/notify.ts";
 import type { RedirectedCall } from "../os/redirected-calls.ts";
 import type { ContainerNames } from "../policy/container-networks.ts";
 import type { SnapshotPiece } from "../policy/snapshot-pieces.ts";
+import type { LogDestination } from "../policy/telemetry.ts";
 import type { ToldKeys } from "../policy/tokens/issuer-keys.ts";
 import type { NameNews, ToldName } from "../policy/told-names.ts";
 import type { HttpOptions } from "./agent-options.ts";
@@ -133,6 +136,10 @@ export type ToThread =
   /** Each is answered by `taken`. */
   | { readonly type: "snapshot"; readonly piece: SnapshotPiece }
   | { readonly type: "access_log"; readonly mode: AccessLogMode }
+  /** Whether the agent logs at level debug. */
+  | { readonly type: "debug"; readonly isOn: boolean }
+  /** Answered by `watch`. */
+  | { readonly type: "watch"; readonly turn: number; readonly watch: Watch }
   /** Some host went down or came back; the slots say which. */
   | { readonly type: "hosts" }
   /** Another thread let a caller in beyond the limit: silent connections are dropped to make up for it. */
@@ -211,7 +218,14 @@ export type FromThread =
   | { readonly type: "ended" }
   /** The snapshot is in use and all its listeners are open. */
   | { readonly type: "serving"; readonly epoch: number; readonly version: number }
-  | { readonly type: "access"; readonly lines: string }
+  /** Without `to`: for standard output. */
+  | {
+      readonly type: "access";
+      readonly lines: string;
+      readonly dropped: number;
+      readonly to?: LogDestination;
+    }
+  | { readonly type: "watch"; readonly turn: number; readonly calls: ThreadCalls }
   | {
       readonly type: "log";
       readonly level: "error" | "warn" | "info" | "debug";

@@ -1,6 +1,6 @@
-// The access log: one JSON object a request or connection, written at its end, in the field words of Istio's default access log.
-// Lines are batched: the sink is called once a batch, and what a full batch cannot take is counted and dropped, never waited for.
-import { inertJson } from "../base/log.ts";
+// The access log of a data thread: one record a request or connection, written at its end. This file serves `--access-log`.
+// The logs that resources ask for, and the watches of operators, are in access-outputs.ts, which is loaded when one is needed.
+import { type AccessRecord, callLine, jsonLine, type LoggedCall } from "../base/logged-call.ts";
 
 export type AccessLogMode = "off" | "on" | "errors";
 
@@ -11,45 +11,82 @@ export interface AccessLogConfig {
 }
 export const ACCESS_LOG_DEFAULTS: AccessLogConfig = { mode: "off", batchCharsMax: 1_048_576 };
 
-/** Receives whole lines, each ending in a line feed. */
 export interface AccessLogSink {
-  write(lines: string): void;
+  /** `lines`: each ends in a line feed. `dropped`: lines that this batch had no room for. */
+  write(lines: string, dropped: number): void;
 }
 
-export interface AccessRecord {
-  readonly [field: string]: string | number | undefined;
-}
-
-export class AccessLog {
+/** Gathers lines, so the sink is called once a turn of the loop. A full batch drops lines and never waits. */
+export class LineBatch {
   readonly #sink: AccessLogSink;
-  readonly #batchCharsMax: number;
-  mode: AccessLogMode;
-  #batch = "";
-  /** Records that no batch had room for. */
+  readonly #charsMax: number;
+  #lines = "";
+  #reported = 0;
   dropped = 0;
 
-  constructor(config: AccessLogConfig, sink: AccessLogSink) {
-    this.mode = config.mode;
-    this.#batchCharsMax = config.batchCharsMax;
+  constructor(charsMax: number, sink: AccessLogSink) {
+    this.#charsMax = charsMax;
     this.#sink = sink;
   }
 
-  /** Whether a record with this outcome is wanted: ask before building one. */
+  /** `line` has no line feed. */
+  addLine(line: string): void {
+    if (this.#lines.length + line.length >= this.#charsMax) this.dropped++;
+    else this.#lines += `${line}\n`;
+  }
+
+  flush(): void {
+    if (this.#lines === "") return;
+    const [lines, dropped] = [this.#lines, this.dropped - this.#reported];
+    this.#lines = "";
+    this.#reported = this.dropped;
+    this.#sink.write(lines, dropped);
+  }
+}
+
+export interface CallListener {
+  /** False: it needs only the calls that the mode logs. */
+  readonly isActive: boolean;
+  /** `line`: what the mode wrote for this call. */
+  ended(call: LoggedCall, line: string | undefined): void;
+  flush(): void;
+}
+
+export class AccessLog extends LineBatch {
+  mode: AccessLogMode;
+  listener: CallListener | undefined;
+  /** Some format or filter reads headers of responses. */
+  readsResponses = false;
+
+  constructor(config: AccessLogConfig, sink: AccessLogSink) {
+    super(config.batchCharsMax, sink);
+    this.mode = config.mode;
+  }
+
+  /** False: keep nothing of a call, and do not report its end. */
+  get isOn(): boolean {
+    return this.mode !== "off" || this.listener?.isActive === true;
+  }
+
+  /** Whether the mode logs a call with this outcome. */
   wants(isError: boolean): boolean {
     return this.mode === "on" || (this.mode === "errors" && isError);
   }
 
+  ended(call: LoggedCall): void {
+    const line = this.wants(call.isFailed) ? callLine(call) : undefined;
+    if (line !== undefined) this.addLine(line);
+    this.listener?.ended(call, line);
+  }
+
+  /** Writes it in every mode. */
   add(record: AccessRecord): void {
-    const line = `${JSON.stringify(record)}\n`;
-    if (this.#batch.length + line.length > this.#batchCharsMax) this.dropped++;
-    else this.#batch += line;
+    this.addLine(jsonLine(record));
   }
 
   /** Called by the thread's loop between rounds of events. */
-  flush(): void {
-    if (this.#batch === "") return;
-    const lines = inertJson(this.#batch);
-    this.#batch = "";
-    this.#sink.write(lines);
+  override flush(): void {
+    super.flush();
+    this.listener?.flush();
   }
 }

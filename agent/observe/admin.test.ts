@@ -13,6 +13,7 @@ const SOURCE: AdminSource = {
   metrics: () => "",
   isReady: () => true,
   setAccessLog: unused,
+  setLogLevel: unused,
   renew: unused,
   fault: () => "not_allowed",
 };

@@ -1,9 +1,11 @@
 // The agent's windows: the admin socket for people on the host, and the metrics port for Prometheus and health checks. Both are
 // answered by the main thread, which carries no traffic.
+
 import type { AgentCertificate, AgentStatus, LookedUpName } from "../api/admin.ts";
 import { ADMIN_PATHS } from "../api/admin.ts";
 import type { DecisionAnswer } from "../api/decisions.ts";
 import type { MembersAnswer } from "../api/gossip.ts";
+import { isLogLevel, type LogLevel } from "../base/log.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import type { AccessLogMode } from "./access-log.ts";
 import { PROMETHEUS_TEXT } from "./prometheus.ts";
@@ -19,6 +21,7 @@ export interface AdminSource {
   /** Serving its snapshot on every thread. */
   isReady(): boolean;
   setAccessLog(mode: AccessLogMode): void;
+  setLogLevel(level: LogLevel, forMs: number): void;
   /** Returns how many certificates are asked for. */
   renew(): number;
   /** Makes a data thread throw, stall, or work for two seconds as if it had much to do; for tests. */
@@ -123,9 +126,21 @@ function answerFault(source: AdminSource, words: URLSearchParams): AdminAnswer {
     : text(404, "there is no such thread\n");
 }
 
+const LEVEL_SECONDS_MAX = 86_400;
+
+function answerLogLevel(source: AdminSource, words: URLSearchParams): AdminAnswer {
+  const [level, seconds] = [words.get("level") ?? "", Number(words.get("seconds") ?? 600)];
+  if (!isLogLevel(level)) return text(400, "level must be error, warn, info or debug\n");
+  if (!(seconds >= 1 && seconds <= LEVEL_SECONDS_MAX))
+    return text(400, `seconds must be from 1 to ${LEVEL_SECONDS_MAX}\n`);
+  source.setLogLevel(level, seconds * 1_000);
+  return json({ level, seconds });
+}
+
 function answerChange(source: AdminSource, { pathname, searchParams }: URL): AdminAnswer {
   if (pathname === ADMIN_PATHS.renew) return json({ asked: source.renew() });
   if (pathname === ADMIN_PATHS.fault) return answerFault(source, searchParams);
+  if (pathname === ADMIN_PATHS.logLevel) return answerLogLevel(source, searchParams);
   if (pathname !== ADMIN_PATHS.accessLog) return text(405, "GET only\n");
   const mode = searchParams.get("mode");
   if (mode !== "off" && mode !== "on" && mode !== "errors") {

@@ -3,6 +3,7 @@ import { type Traffic, trafficLabels } from "./request-metrics.ts";
 import type { Counter, SeriesLabels, SeriesTable } from "./series.ts";
 
 export class FlowFamily {
+  readonly traffic: Traffic;
   readonly #table: SeriesTable;
   readonly #labels: SeriesLabels;
   readonly #opened: Counter;
@@ -13,6 +14,7 @@ export class FlowFamily {
   readonly #closed = new Map<string, Counter>();
 
   constructor(table: SeriesTable, traffic: Traffic) {
+    this.traffic = traffic;
     this.#table = table;
     this.#labels = { ...trafficLabels(traffic), request_protocol: "udp" };
     const labels = { ...this.#labels, response_flags: "-" };

@@ -24,6 +24,7 @@ const HELP: { readonly [name: string]: string } = {
   ironmesh_endpoint_ejections_total: "Endpoints that outlier detection ejected.",
   ironmesh_http2_refused_total: "HTTP/2 streams and connections that broke a rule or limit.",
   ironmesh_listener_dialled_total: "Direct connections to the agent's own listeners.",
+  ironmesh_log_lines_dropped_total: "Log lines that a slow or failed output lost.",
   ironmesh_lookups_total: "DNS lookups of endpoints' host names.",
   ironmesh_mesh_handshakes_total: "Accepted mesh handshakes.",
   ironmesh_mesh_old_wire_total: "Opaque connections over the old wire protocol.",

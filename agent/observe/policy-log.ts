@@ -1,12 +1,13 @@
 // Counts and logs what policies say that decide nothing: those of action AUDIT, and those in dry run. A person asked for each of these
 // lines, so they are written in every mode of the access log.
 import type { Clock } from "../base/clock.ts";
+import type { AccessRecord } from "../base/logged-call.ts";
 import type { Authorization } from "../policy/authorization-rules.ts";
 import { auditsOf, dryRunVerdict, isAllowed, isWatched } from "../policy/authorize.ts";
 import type { Asked } from "../policy/clauses.ts";
 import type { RequestView } from "../policy/request-view.ts";
 import type { LocalWorkload } from "../policy/snapshot.ts";
-import type { AccessLog, AccessRecord } from "./access-log.ts";
+import type { AccessLog } from "./access-log.ts";
 import type { SeriesTable } from "./series.ts";
 
 /** Of the names of several policies. */

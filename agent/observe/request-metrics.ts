@@ -108,6 +108,7 @@ const isOf = (
 const OUTCOMES_MAX = 64;
 
 export class RequestFamily {
+  readonly traffic: Traffic;
   readonly #table: SeriesTable;
   readonly #labels: SeriesLabels;
   readonly #known: RequestSeries[] = [];
@@ -117,6 +118,7 @@ export class RequestFamily {
   #responseMessages: Counter | undefined;
 
   constructor(table: SeriesTable, traffic: Traffic) {
+    this.traffic = traffic;
     this.#table = table;
     this.#labels = trafficLabels(traffic);
   }
@@ -168,6 +170,7 @@ export class RequestFamily {
 }
 
 export class ConnectionFamily {
+  readonly traffic: Traffic;
   readonly #table: SeriesTable;
   readonly #labels: SeriesLabels;
   readonly #opened: Counter;
@@ -176,6 +179,7 @@ export class ConnectionFamily {
   readonly #closed = new Map<string, Counter>();
 
   constructor(table: SeriesTable, traffic: Traffic) {
+    this.traffic = traffic;
     this.#table = table;
     this.#labels = { ...trafficLabels(traffic), request_protocol: "tcp" };
     const labels = { ...this.#labels, response_flags: "-" };

@@ -1,7 +1,9 @@
 // The Telemetry of one workload or host, as the snapshot holds it. Data only.
+import type { LogFormat } from "../api/access-format.ts";
 
 /** Each field is absent unless a resource asks for it. */
 export interface Telemetry {
+  readonly accessLogs?: { readonly [side in Side]: readonly AccessRule[] } | undefined;
   readonly tracing?: { readonly [side in Side]?: Tracing | undefined } | undefined;
 }
 
@@ -42,4 +44,31 @@ export interface CustomTag {
   readonly variable?: string | undefined;
   /** The literal, or the default of a header or variable. */
   readonly value?: string | undefined;
+}
+
+/** The main thread writes to these (control/agent-logs.ts). */
+export type LogDestination =
+  | { readonly is: "stdout" }
+  /** `name`: of a file in the agent's log directory. `maxFiles`: rotated files that are kept. `maxBytes` 0: no rotation. */
+  | {
+      readonly is: "file";
+      readonly name: string;
+      readonly maxBytes: number;
+      readonly maxFiles: number;
+    }
+  /** `address`: as in the resource. `facility`: its number (RFC 5424 6.2.1). */
+  | { readonly is: "syslog"; readonly address: string; readonly facility: number };
+
+/** Each data thread exports to it. */
+export interface LogCollector {
+  readonly is: "otlp";
+  readonly collector: Collector;
+  readonly logName: string;
+}
+
+export interface AccessRule {
+  readonly to: LogDestination | LogCollector;
+  readonly format: LogFormat;
+  /** In CEL (api/call-filter.ts). Absent: every call. */
+  readonly filter?: string | undefined;
 }

@@ -1,5 +1,5 @@
 // The access record of an opaque connection, in the words of Istio's JSON access log.
-import type { AccessRecord } from "../observe/access-log.ts";
+import type { AccessRecord } from "../base/logged-call.ts";
 import type { Relay } from "./connection/relay.ts";
 import type { Peers } from "./http/access-record.ts";
 

@@ -296,6 +296,14 @@ export class DataPlane implements Plane {
     const view = this.#admit(stream, destination);
     if (view === undefined) return;
     const inbound = inboundFor(view, arrival);
+    if (this.deps.log.isDebug)
+      this.deps.log.debug("inbound connection accepted", {
+        from: `${stream.peerAddress}:${stream.peerPort}`,
+        identity: callerOf(arrival, stream).identity ?? "none",
+        by: arrival.is,
+        workload: inbound && `${inbound.workload.namespace}/${inbound.workload.name}`,
+        port: inbound?.at.port.appPort,
+      });
     if (inbound === undefined) this.refuse(stream, "not_declared", { destination });
     else if (inbound.workload.selector.is === "agent" && stream.mesh?.alpn !== ALPN_STANDING)
       this.#enterGateway(stream, inbound.at.port.appPort, callerOf(arrival, stream).identity);

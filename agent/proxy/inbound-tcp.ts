@@ -1,4 +1,5 @@
 // Opaque connections towards a local workload: authorized once when they begin, and again whenever the snapshot changes.
+import { recordedCall } from "../base/logged-call.ts";
 import type { Stream } from "../base/net.ts";
 import type { Denial } from "../observe/decision-book.ts";
 import { watchedIn } from "../observe/policy-log.ts";
@@ -275,25 +276,25 @@ class InboundTcp implements RelayHooks {
     this.#family.closed(flags);
     const { accessLog, clock } = this.#plane.deps;
     const refusal = this.#refusal;
-    if (!accessLog.wants(flags !== "-" || refusal !== undefined)) return;
+    if (!accessLog.isOn) return;
     const { arrival, caller, stream, heard } = this.#arrived;
     const durationMs = this.#plane.context.nowMs() - this.#startMs;
     const { appAddress, appPort } = this.#inbound.at.port;
-    accessLog.add(
-      connectionRecord(
-        { flags, receivedBytes, sentBytes },
-        {
-          ...inboundPeers(this.#inbound, arrival, caller, stream),
-          ...(arrival.is === "mesh" ? {} : { serverName: nameIn(heard) }),
-          startedAt: clock.wallMs() - durationMs,
-          durationMs,
-          upstreamHost: `${appAddress}:${appPort}`,
-          upstreamCluster: `inbound|${appPort}||`,
-          route: "default",
-          details: refusal?.details,
-          decision: refusal?.decision,
-        },
-      ),
+    const record = connectionRecord(
+      { flags, receivedBytes, sentBytes },
+      {
+        ...inboundPeers(this.#inbound, arrival, caller, stream),
+        ...(arrival.is === "mesh" ? {} : { serverName: nameIn(heard) }),
+        startedAt: clock.wallMs() - durationMs,
+        durationMs,
+        upstreamHost: `${appAddress}:${appPort}`,
+        upstreamCluster: `inbound|${appPort}||`,
+        route: "default",
+        details: refusal?.details,
+        decision: refusal?.decision,
+      },
     );
+    const isFailed = flags !== "-" || refusal !== undefined;
+    accessLog.ended(recordedCall(this.#family.traffic, isFailed, record));
   }
 }

@@ -1,4 +1,5 @@
 // Opaque connections of local processes: a TCP route, an endpoint, and bytes both ways.
+import { recordedCall } from "../base/logged-call.ts";
 import type { DialTarget, OriginalDestination, Stream } from "../base/net.ts";
 import { ConnectionFamily, UNKNOWN_PARTY } from "../observe/request-metrics.ts";
 import { pickDestination, routeTcp, routeTls } from "../policy/match-route.ts";
@@ -321,6 +322,13 @@ class OutboundTcp implements RelayHooks {
     this.#family?.moved(received, sent);
   }
   connectFailed(): DialTarget | undefined {
+    const { log } = this.#plane.deps;
+    if (log.isDebug)
+      log.debug("cannot connect to an endpoint", {
+        cluster: this.#way.cluster.view.name,
+        endpoint: this.#target?.endpoint.id,
+        attempt: this.#tried.length,
+      });
     this.#report("no_answer");
     return this.#tried.length < ATTEMPTS_MAX ? this.#nextTarget() : undefined;
   }
@@ -413,21 +421,20 @@ class OutboundTcp implements RelayHooks {
     this.#family ??= this.#familyOf(this.#target); // never connected, so nothing moved
     this.#family.closed(relay.flags);
     const { accessLog, clock } = this.#plane.deps;
-    if (!accessLog.wants(relay.flags !== "-")) return;
+    if (!accessLog.isOn) return;
     const { address, port } = this.#original;
-    accessLog.add(
-      connectionRecord(relay, {
-        startedAt: clock.wallMs() - (clock.nowMs() - this.#startMs),
-        durationMs: clock.nowMs() - this.#startMs,
-        upstreamHost: this.#target?.endpoint.id,
-        upstreamCluster: this.#way.cluster.view.name,
-        route: this.#way.route,
-        details: undefined,
-        downstreamAddress: `${this.#stream.peerAddress}:${this.#stream.peerPort}`,
-        downstreamIdentity: this.#client.identity,
-        localAddress: `${address}:${port}`,
-        serverName: this.#original.serverName,
-      }),
-    );
+    const record = connectionRecord(relay, {
+      startedAt: clock.wallMs() - (clock.nowMs() - this.#startMs),
+      durationMs: clock.nowMs() - this.#startMs,
+      upstreamHost: this.#target?.endpoint.id,
+      upstreamCluster: this.#way.cluster.view.name,
+      route: this.#way.route,
+      details: undefined,
+      downstreamAddress: `${this.#stream.peerAddress}:${this.#stream.peerPort}`,
+      downstreamIdentity: this.#client.identity,
+      localAddress: `${address}:${port}`,
+      serverName: this.#original.serverName,
+    });
+    accessLog.ended(recordedCall(this.#family.traffic, relay.flags !== "-", record));
   }
 }

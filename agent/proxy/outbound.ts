@@ -31,6 +31,15 @@ export function serveOutbound(
   const client = view.client(workload);
   const destined = destinedFor(view, original, client);
   const protocol = protocolOf(view, destined, original);
+  const { log } = plane.deps;
+  if (log.isDebug)
+    log.debug("outbound connection accepted", {
+      from: `${stream.peerAddress}:${stream.peerPort}`,
+      client: client.name,
+      to: `${original.address}:${original.port}`,
+      destination: serviceOf(view, destined)?.host ?? "not in the mesh",
+      protocol,
+    });
   const serve: TakeOver = (spoken, spoke) => {
     if (spoken === "http") serveOutboundHttp(plane, client, stream, original);
     else if (spoke === undefined && isTls(view, destined, original))

@@ -1,4 +1,5 @@
 // Loads a data thread's OTLP exporter and tracer when a snapshot first asks for them. Until then they cost neither code nor timers.
+import type { OpenLogExport } from "../observe/access-outputs.ts";
 import type { Loop } from "../os/loop.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import type { Plane } from "../proxy/plane.ts";
@@ -20,6 +21,11 @@ export class TelemetryWhenDeclared {
     const { OtlpExporter } = await import("../proxy/telemetry/otlp-exporter.ts");
     this.#exporter ??= new OtlpExporter(this.#plane);
     return this.#exporter;
+  }
+
+  async logExports(): Promise<OpenLogExport> {
+    const { logExports } = await import("../proxy/telemetry/log-records.ts");
+    return logExports(this.#plane, await this.exporter());
   }
 
   /** Requests are not traced during the few milliseconds that the first load takes. */

@@ -11,7 +11,6 @@ import {
   MESH_ALPNS,
 } from "../api/mesh-wire.ts";
 import { SeededRandom } from "../base/clock.ts";
-import type { Log, LogFields } from "../base/log.ts";
 import type { Stream } from "../base/net.ts";
 import { FIRST_RULES_SLOT, SharedSlots } from "../base/slots.ts";
 import type {
@@ -20,7 +19,6 @@ import type {
   ThreadFault,
   ToThread,
 } from "../control/thread-messages.ts";
-import { ACCESS_LOG_DEFAULTS, AccessLog } from "../observe/access-log.ts";
 import { DecisionBook, type DecisionBookConfig } from "../observe/decision-book.ts";
 import { SERIES_TABLE_DEFAULTS, SeriesTable } from "../observe/series.ts";
 import { AppDials } from "../os/app-dials.ts";
@@ -62,6 +60,7 @@ import { Moving } from "./moving.ts";
 import { startNames, type ThreadNames } from "./names.ts";
 import { Sharing } from "./sharing.ts";
 import { TelemetryWhenDeclared } from "./telemetry-when-declared.ts";
+import { ThreadLogs } from "./thread-logs.ts";
 import { ThreadUpkeep } from "./upkeep.ts";
 
 declare const self: {
@@ -87,10 +86,8 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     belongings: belongings(),
     tid: ownThreadId(),
   });
-  const accessLog = new AccessLog(
-    { ...ACCESS_LOG_DEFAULTS, mode: config.accessLog },
-    { write: (lines) => tell({ type: "access", lines }) },
-  );
+  const logs = new ThreadLogs(config.accessLog, { loop, tell, fail });
+  const { log, access: accessLog } = logs;
   const bugs = metrics.counter("ironmesh_bugs_total");
   const bug = (error: unknown): void => {
     bugs.add();
@@ -100,7 +97,6 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     });
   };
   loop.onBug = bug;
-  const log = toldLog();
   const sockets = new OsNetwork(
     loop,
     meshTls,
@@ -297,10 +293,15 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
       datagrams.follow(snapshot, workloads, () => tell({ type: "serving", epoch, version })),
     );
   };
+  const logExports = () => telemetry.logExports();
   const take = (piece: SnapshotPiece): void => {
     const whole = assembly.add(piece);
-    if (whole !== undefined) serve(whole);
-    tell({ type: "taken" });
+    if (whole === undefined) tell({ type: "taken" });
+    else
+      logs.follow(whole, logExports, () => {
+        serve(whole);
+        tell({ type: "taken" });
+      });
   };
   loop.start().catch(bug);
   return (message) => {
@@ -354,7 +355,13 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
         upkeep.sendHeartbeats(message.plan);
         return;
       case "access_log":
-        accessLog.mode = message.mode;
+        logs.setMode(message.mode);
+        return;
+      case "debug":
+        log.isDebug = message.isOn;
+        return;
+      case "watch":
+        logs.read(message.turn, message.watch);
         return;
       case "name_sockets":
         sharing.pause();
@@ -401,15 +408,6 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
         sharing.take(message);
     }
   };
-}
-
-/** The main thread writes it. */
-function toldLog(): Log {
-  const line =
-    (level: keyof Log) =>
-    (message: string, fields?: LogFields): void =>
-      tell({ type: "log", level, message, fields });
-  return { error: line("error"), warn: line("warn"), info: line("info"), debug: line("debug") };
 }
 
 /** Few hosts have peers that speak it: its code is loaded when the first comes, and that one waits. */

@@ -146,7 +146,7 @@ const addBindings: AddCommand = (oidc, around) => {
       "group:NAME, email:ADDRESS (if the provider verified it) or sub:ID",
       parseSubject,
     )
-    .argument("<role...>", "read, write:NAMESPACE or admin", addRole)
+    .argument("<role...>", "read, write:NAMESPACE, tap:NAMESPACE or admin", addRole)
     .action(change);
   examples(
     withServer(bind),

@@ -1,7 +1,7 @@
 import { Option } from "commander";
 import { parseDuration } from "../../agent/api/duration.ts";
 import { isOperatorName, type OperatorView } from "../../agent/api/operator-api.ts";
-import { isRole, type Role, roleProblem, writerOf } from "../../agent/api/roles.ts";
+import { isRole, type Role, roleProblem, tapperOf, writerOf } from "../../agent/api/roles.ts";
 import { type Context, caSha256Of, localAccess } from "../contexts.ts";
 import { usage } from "../failure.ts";
 import { print, shortDuration } from "../output.ts";
@@ -51,7 +51,7 @@ const addCreate: AddCommand = (operator, around) => {
     .addOption(ttlOption("how long the token is valid: 12h, 366d at most"))
     .option(
       "--role <role>",
-      "read, write:NAMESPACE or admin; may be repeated (default: admin; with --replace, the present roles)",
+      "read, write:NAMESPACE, tap:NAMESPACE or admin; may be repeated (default: admin; with --replace, the present roles)",
       addRole,
     )
     .addOption(new Option("--read-only", "the same as --role read").conflicts("role"))
@@ -81,7 +81,7 @@ const addRoles: AddCommand = (operator, around) => {
     .command("roles")
     .summary("replace an operator's roles and keep the token")
     .argument("<name>")
-    .argument("<role...>", "read, write:NAMESPACE or admin", addRole)
+    .argument("<role...>", "read, write:NAMESPACE, tap:NAMESPACE or admin", addRole)
     .action(async (name: string, wanted: readonly Role[], options: Where) => {
       const answer = await clientFor(around, options).setRoles(checked(name), wanted);
       around.terminal.out(`${name} has the roles ${answer.roles.join(", ")}`);
@@ -191,7 +191,8 @@ async function list(around: Surroundings, options: Where & OutputOptions): Promi
     columns: ["name", "roles", "made by", "made", "token ends"],
     rows: operators.map((one) => [
       one.name,
-      one.writes?.map(writerOf).join(", ") ?? (one.isReadOnly ? "read" : "admin"),
+      [...(one.taps ?? []).map(tapperOf), ...(one.writes ?? []).map(writerOf)].join(", ") ||
+        (one.isReadOnly ? "read" : "admin"),
       one.createdBy ?? "server",
       day(one.createdAtMs),
       endOf(one, nowMs),

@@ -85,7 +85,11 @@ const ADVICE: Readonly<Record<string, Advice>> = {
     "connections to the service are not limited",
     "write a ConcurrencyLimit",
   ],
-  AccessLogs: ["differs", "agents have one access log", "start agents with `--access-log on`"],
+  AccessLogs: [
+    "differs",
+    "access logs are not imported",
+    "write accessLogFile into the MeshConfig (docs/logs.md)",
+  ],
   IdleTimeout: [
     "differs",
     "routes have no idle timeout",

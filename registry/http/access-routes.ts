@@ -162,11 +162,12 @@ const noOperator = (name: string): [message: string, more: { readonly next: stri
 ];
 
 const viewOf = (operator: OperatorRecord): OperatorView => {
-  const { name, createdAtMs, createdBy, expiresAtMs, readOnlySha256, writes } = operator;
+  const { name, createdAtMs, createdBy, expiresAtMs, readOnlySha256, writes, taps } = operator;
   return {
     name,
     isReadOnly: readOnlySha256 !== undefined && writes === undefined,
     ...(writes === undefined ? {} : { writes }),
+    ...(taps === undefined ? {} : { taps }),
     createdAtMs,
     ...(createdBy === undefined ? {} : { createdBy }),
     ...(expiresAtMs === undefined ? {} : { expiresAtMs }),

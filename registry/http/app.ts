@@ -40,9 +40,18 @@ export function createApp(deps: AppDeps) {
     });
   });
   app.use(async (c, next) => {
+    const startMs = deps.clock.nowMs();
     await next();
     const route = matchedRoutes(c).find(({ method }) => method !== "ALL");
     deps.answered?.(route === undefined ? "none" : `${route.method} ${route.path}`, c.res.status);
+    if (!deps.log.isDebug) return;
+    const { peer, remoteAddress } = c.env;
+    deps.log.debug("request answered", {
+      ...{ method: c.req.method, path: c.req.path.slice(0, 200), status: c.res.status },
+      ms: Math.round(deps.clock.nowMs() - startMs),
+      address: remoteAddress,
+      caller: peer.is === "verified" ? peer.identity : (c.var as { operator?: string }).operator,
+    });
   });
   app.use(async (c, next) => {
     const waitMs = deps.limits.request(c.env);

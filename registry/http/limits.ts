@@ -31,6 +31,8 @@ export const LOGINS: Budget = { burst: 60, regainMs: 500 };
 export const WRITES: Budget = { burst: 2_000, regainMs: 1_000 };
 /** Each request makes a version, and counts as this many resources. */
 const WRITE_REQUEST_COST = 10;
+/** Polls of one operator's watches, each of which asks agents. A watch polls twice a second. */
+const POLLS: Budget = { burst: 100, regainMs: 50 };
 /** A session begins with all that the agent lacks. */
 export const SESSIONS: Budget = { burst: 30, regainMs: 2_000 };
 /** Each is a version that every agent gets. */
@@ -41,6 +43,8 @@ export const READINESS: Budget = { burst: 30, regainMs: 10_000 };
 const OBSERVATIONS: Budget = { burst: 10, regainMs: 20_000 };
 /** KiB that an agent says over its session; each message counts as one more. A hello with all units is 1,700, a full report 300 every 5 s. */
 export const SAID: Budget = { burst: 8_192, regainMs: 10 };
+
+const saidCost = (bytes: number): number => 1 + Math.floor(bytes / 1_024);
 
 export class Limits {
   readonly #connections: Budgets;
@@ -53,6 +57,7 @@ export class Limits {
   readonly #joiningExtra: Budgets;
   readonly #logins: Budgets;
   readonly #writes: Budgets;
+  readonly #polls: Budgets;
   readonly #sessions: Budgets;
   readonly #addresses: Budgets;
   readonly #readiness: Budgets;
@@ -70,6 +75,7 @@ export class Limits {
     this.#joiningExtra = new Budgets(JOINING_EXTRA, clock);
     this.#logins = new Budgets(LOGINS, clock);
     this.#writes = new Budgets(WRITES, clock);
+    this.#polls = new Budgets(POLLS, clock);
     this.#sessions = new Budgets(SESSIONS, clock);
     this.#addresses = new Budgets(ADDRESSES, clock);
     this.#readiness = new Budgets(READINESS, clock);
@@ -121,6 +127,9 @@ export class Limits {
   wrote(operator: string, resources: number): void {
     this.#writes.charge(operator, resources);
   }
+  poll(operator: string): number {
+    return this.#polls.take(operator);
+  }
   certificates(host: string, remoteAddress: string | undefined, count: number): number {
     return this.#told(this.#certificates.take(host, count), remoteAddress);
   }
@@ -138,8 +147,11 @@ export class Limits {
     return this.#told(this.#observations.take(host), remoteAddress);
   }
   said(host: string, remoteAddress: string | undefined, bytes: number): number {
-    const cost = 1 + Math.floor(bytes / 1_024);
-    return this.#said.take(`${host} ${networkOf(remoteAddress ?? "")}`, cost);
+    return this.#said.take(`${host} ${networkOf(remoteAddress ?? "")}`, saidCost(bytes));
+  }
+  /** Refunds said() for an answer that an operator's watch asked for, so that a watch cannot end a session. */
+  answered(host: string, remoteAddress: string | undefined, bytes: number): void {
+    this.#said.giveBack(`${host} ${networkOf(remoteAddress ?? "")}`, saidCost(bytes));
   }
 
   #takeFrom(budgets: Budgets, remoteAddress: string): number {

@@ -118,7 +118,7 @@ async function identify(
 }
 
 function refuseRoles(c: Context, name: string, roles: readonly Role[], need: Need): Response {
-  const needed = `this needs the role ${need === "write" ? "write:NAMESPACE or admin" : need}`;
+  const needed = `this needs the role ${need === "write" || need === "tap" ? `${need}:NAMESPACE or admin` : need}`;
   const next = "use another context (`--context`), or ask an admin for the role";
   return meets(roles, "write")
     ? refuse(c, 403, "forbidden", `${needed}, and ${name} has ${roles.join(", ")}`, { next })

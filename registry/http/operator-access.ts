@@ -81,7 +81,7 @@ export const setRoles =
   ({ operators, tokens }: Access): Result<AccessChange, "not_found"> => {
     const before = operators.find((one) => one.name === name);
     if (before === undefined) return err("not_found");
-    const { readOnlySha256: _hash, writes: _writes, ...kept } = before;
+    const { readOnlySha256: _hash, writes: _writes, taps: _taps, ...kept } = before;
     const operator = { ...kept, ...tokenFields(tokenHashOf(before), roles) };
     const invited = isAdmin(roles) ? [] : invitedBy(name, tokens, atMs);
     const [old, now] = [before, operator].map((one) => rolesOf(one).join(", "));

@@ -1,5 +1,13 @@
 // Whose token a secret is. Tokens are 256 random bits and kept as hashes: there is nothing to guess, and nothing to slow down.
-import { isAdmin, leastRoles, type Role, writerOf, writtenBy } from "../../agent/api/roles.ts";
+import {
+  isAdmin,
+  leastRoles,
+  type Role,
+  tappedBy,
+  tapperOf,
+  writerOf,
+  writtenBy,
+} from "../../agent/api/roles.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { areEqualHashes, hashOfSecret } from "../ca/secrets.ts";
 import type { OperatorRecord, Store } from "../store/store.ts";
@@ -9,17 +17,24 @@ export type OperatorRefusal = "unknown" | "expired";
 export const tokenHashOf = ({ secretSha256, readOnlySha256 }: OperatorRecord): string =>
   readOnlySha256 ?? secretSha256;
 
-export const rolesOf = ({ readOnlySha256, writes = [] }: OperatorRecord): Role[] =>
-  readOnlySha256 === undefined ? ["admin"] : leastRoles(["read", ...writes.map(writerOf)]);
+export const rolesOf = ({ readOnlySha256, writes = [], taps = [] }: OperatorRecord): Role[] =>
+  readOnlySha256 === undefined
+    ? ["admin"]
+    : leastRoles(["read", ...writes.map(writerOf), ...taps.map(tapperOf)]);
 
 /** The stored form of a token with these roles. An older server takes a writer's token for a read-only one. */
 export function tokenFields(
   sha256: string,
   roles: readonly Role[],
-): Pick<OperatorRecord, "secretSha256" | "readOnlySha256" | "writes"> {
+): Pick<OperatorRecord, "secretSha256" | "readOnlySha256" | "writes" | "taps"> {
   if (isAdmin(roles)) return { secretSha256: sha256 };
-  const writes = writtenBy(leastRoles(roles));
-  return { secretSha256: "", readOnlySha256: sha256, ...(writes.length === 0 ? {} : { writes }) };
+  const [writes, taps] = [writtenBy(leastRoles(roles)), tappedBy(leastRoles(roles))];
+  return {
+    secretSha256: "",
+    readOnlySha256: sha256,
+    ...(writes.length === 0 ? {} : { writes }),
+    ...(taps.length === 0 ? {} : { taps }),
+  };
 }
 
 export const isExpired = ({ expiresAtMs }: OperatorRecord, wallMs: number): boolean =>

@@ -1,4 +1,5 @@
 // What operators ask: every route here needs an operator's token.
+
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import {
@@ -49,6 +50,7 @@ import { rolesOf } from "./operator-token.ts";
 import { type RolloutRoutesDeps, rolloutRoutes } from "./rollouts.ts";
 import { tokenRoutes } from "./tokens.ts";
 import { upgradeRoutes } from "./upgrades.ts";
+import { type WatchRoutesDeps, watchRoutes } from "./watches.ts";
 
 export interface OperatorRoutesDeps
   extends GraphDeps,
@@ -58,6 +60,7 @@ export interface OperatorRoutesDeps
     HostRoutesDeps,
     OidcRoutesDeps,
     CredentialRoutesDeps,
+    WatchRoutesDeps,
     RolloutRoutesDeps {
   /** The gossip pool as this server sees it. */
   members(): readonly MemberReport[];
@@ -83,6 +86,7 @@ export function operatorRoutes(deps: OperatorRoutesDeps) {
     .route("/", graphRoutes(deps))
     .route("/", explainRoutes(deps))
     .route("/", upgradeRoutes(deps))
+    .route("/", watchRoutes(deps))
     .route("/", rolloutRoutes(deps));
 }
 

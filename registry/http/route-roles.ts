@@ -2,10 +2,11 @@
 // registry/roles.test.ts tries every route with every role.
 import type { Context } from "hono";
 import { matchedRoutes } from "hono/route";
-import { isAdmin, type Role, writtenBy } from "../../agent/api/roles.ts";
+import { isAdmin, type Role, tappedBy, writtenBy } from "../../agent/api/roles.ts";
 
-/** `write`: a writer of any namespace. The route must then check each resource with writerCheck(). */
-export type Need = "read" | "write" | "admin";
+/** `write`: a writer of any namespace. The route must then check each resource with writerCheck().
+ *  `tap`: a tap role of any namespace. The route must then check the target with mayTap(). */
+export type Need = "read" | "write" | "tap" | "admin";
 
 const NEEDS: { readonly [route: string]: Need } = {
   "POST /v1/login": "read",
@@ -30,6 +31,8 @@ const NEEDS: { readonly [route: string]: Need } = {
   "GET /v1/prometheus/targets": "read",
   "GET /metrics": "read",
   "POST /v1/logout": "read",
+  "POST /v1/watches": "tap",
+  "POST /v1/watches/calls": "tap",
   "POST /v1/apply": "write",
   "DELETE /v1/resources/:apiVersion/:kind/:namespace/:name": "write",
   "POST /v1/rollouts/:namespace/:name": "write",
@@ -40,7 +43,7 @@ export function needOf(c: Context): Need | undefined {
   const needs = matchedRoutes(c)
     .filter(({ method, path }) => method !== "ALL" || !path.endsWith("*"))
     .map(({ method, path }) => needAt(c, `${method} ${path}`));
-  return (["admin", "write", "read"] as const).find((need) => needs.includes(need));
+  return (["admin", "tap", "write", "read"] as const).find((need) => needs.includes(need));
 }
 
 function needAt({ req }: Context, route: string): Need {
@@ -52,5 +55,6 @@ function needAt({ req }: Context, route: string): Need {
 
 export function meets(roles: readonly Role[], need: Need): boolean {
   if (isAdmin(roles)) return true;
+  if (need === "tap") return tappedBy(roles).length > 0;
   return need === "read" ? roles.length > 0 : need === "write" && writtenBy(roles).length > 0;
 }

@@ -113,7 +113,7 @@ export class Sessions {
     ws.on("message", (data: Buffer, isBinary) => {
       if (isTooMuch(data.length)) return;
       if (isBinary) session.close(1003, "messages are text");
-      else this.#receive(session, String(data));
+      else this.#receive(session, data);
     });
     ws.on("error", (cause) =>
       this.#deps.log.debug("session error", { host, cause: cause.message }),
@@ -125,9 +125,12 @@ export class Sessions {
   }
 
   /** Whatever a message does ends its own session at most. */
-  #receive(session: AgentSession, text: string): void {
+  #receive(session: AgentSession, data: Buffer): void {
     try {
-      session.receive(text);
+      const answered = session.watchesAnswered;
+      session.receive(String(data));
+      if (session.watchesAnswered > answered)
+        this.#deps.limits.answered(session.host, session.remoteAddress, data.length);
     } catch (cause) {
       const { host } = session;
       this.#deps.log.error("an agent's message failed: this is a bug", {

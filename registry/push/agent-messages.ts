@@ -1,4 +1,5 @@
 // What an agent says over its session, parsed once at the door: JSON of bounded size, nothing unknown, nothing coerced.
+
 import * as z from "zod";
 import type { AgentMessage } from "../../agent/api/session.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
@@ -6,6 +7,7 @@ import { decisionReply } from "./decision-message.ts";
 import { edgeReport } from "./edge-message.ts";
 import { rolloutReport } from "./rollout-message.ts";
 import { upgradeReply } from "./upgrade-message.ts";
+import { watchReply } from "./watch-message.ts";
 
 /** Holds a hello with UNITS_KNOWN_MAX hashes. */
 export const AGENT_MESSAGE_BYTES_MAX = 2_097_152;
@@ -33,6 +35,7 @@ const message = z.discriminatedUnion("type", [
   rolloutReport,
   decisionReply,
   upgradeReply,
+  watchReply,
   z.strictObject({ type: z.literal("nack"), ...position, reasons: z.array(z.string()) }),
 ]);
 

@@ -24,6 +24,8 @@ export class AgentQuestions<T> {
     { readonly timer: Timer; settle(found: Result<T, string>): void }
   >();
   #turn = 0;
+  /** Questions that were answered in time. */
+  answered = 0;
 
   constructor(timers: Timers) {
     this.#timers = timers;
@@ -44,6 +46,7 @@ export class AgentQuestions<T> {
   }
 
   heard({ turn, answer, error }: Reply<T>): void {
+    if (this.#open.has(turn)) this.answered++;
     const why = `its agent says: ${error ?? "nothing"}`;
     this.#settle(turn, answer === undefined ? err(why) : ok(answer));
   }

@@ -21,6 +21,7 @@ import {
   type UpgradeOrder,
   type UpgradeReport,
 } from "../../agent/api/upgrades.ts";
+import { SPEAKS_WATCHES, type Watch, type WatchAnswer } from "../../agent/api/watches.ts";
 import type { Timer, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, type Result } from "../../agent/base/result.ts";
@@ -152,6 +153,8 @@ export class AgentSession {
   readonly #rest = new AgentRest();
   #isResting = false;
   readonly #upgrades: AgentQuestions<UpgradeReport>;
+  /** Undefined: its agent cannot be watched. */
+  #watches: AgentQuestions<WatchAnswer> | undefined;
 
   constructor(who: AgentPeer, deps: SessionDeps) {
     this.host = who.host;
@@ -192,6 +195,7 @@ export class AgentSession {
       this.#hear(message.value);
     else if (message.value.type === "decision") this.#questions.heard(message.value);
     else if (message.value.type === "upgrade") this.#upgrades.heard(message.value);
+    else if (message.value.type === "watch") this.#watches?.heard(message.value);
     else this.#answer(message.value);
   }
 
@@ -309,6 +313,8 @@ export class AgentSession {
     this.#deadline.cancel();
     this.#questions.end();
     this.#upgrades.end();
+    this.#watches?.end();
+    this.#deps.log.debug("agent session ended", { host: this.host });
     this.#deps.changed(this);
   }
 
@@ -321,6 +327,15 @@ export class AgentSession {
   async upgrade(order: UpgradeOrder): Promise<Result<UpgradeReport, string>> {
     if (!this.#speaksUpgrades) return err("its agent is too old: run `meshctl upgrade` there");
     return this.#upgrades.ask((turn) => this.#tellSoon({ type: "upgrade", turn, order }));
+  }
+
+  async watch(watch: Watch): Promise<Result<WatchAnswer, string>> {
+    const asked = this.#watches?.ask((turn) => this.#tellSoon({ type: "watch", turn, watch }));
+    return asked ?? err("its agent is too old: run `meshctl upgrade` there");
+  }
+
+  get watchesAnswered(): number {
+    return this.#watches?.answered ?? 0;
   }
 
   #greet(hello: Extract<AgentMessage, { type: "hello" }>): void {
@@ -339,6 +354,15 @@ export class AgentSession {
     this.#speaksCredentials = hello.speaks?.includes(SPEAKS_CREDENTIALS) ?? false;
     this.#speaksServers = hello.speaks?.includes(SPEAKS_SERVERS) ?? false;
     this.#speaksUpgrades = hello.speaks?.includes(SPEAKS_UPGRADES) ?? false;
+    if (hello.speaks?.includes(SPEAKS_WATCHES))
+      this.#watches = new AgentQuestions(this.#deps.timers);
+    const { host, agentVersion, version } = hello;
+    this.#deps.log.debug("agent session opened", {
+      host,
+      address: this.remoteAddress,
+      agentVersion,
+      version,
+    });
     this.#feed = new VersionFeed(hello, this.#deps);
     this.#ran = { epoch: hello.epoch, version: hello.version };
     this.#deadline.cancel();
@@ -391,6 +415,11 @@ export class AgentSession {
     const startMs = clock.nowMs();
     try {
       const { ahead, last } = await feed.transfer(position, view, edit);
+      this.#deps.log.debug("sending a version", {
+        host: this.host,
+        version: position.version,
+        messages: ahead.length + 1,
+      });
       this.offerGossip(); // in the same turn, so that both messages share one write
       let chars = 0;
       for (const message of ahead) chars += await this.#tell(message);
@@ -429,6 +458,7 @@ export class AgentSession {
       // The first version of a session may have been published long before the agent connected.
       if (this.#acked !== undefined)
         this.#deps.meter?.converged(this.#deps.clock.nowMs() - this.#offerPublishedAtMs);
+      this.#deps.log.debug("agent acknowledged a version", { host: this.host, version });
       this.#acked = offered.position;
       this.#running = offered.position;
       this.#nack = undefined;

@@ -1,10 +1,12 @@
 // All connected agents and the newest version. A lone change is pushed at once. Each push is followed by a pause that grows with its cost,
 // and all changes within the pause share the next push. Agents that read no deltas are costly, so they have their own pace.
+
 import type { EdgeReport } from "../../agent/api/edges.ts";
 import type { RolloutReport } from "../../agent/api/rollout-status.ts";
 import type { ServerList } from "../../agent/api/server-list.ts";
 import { copyReason, type ResourceDocument } from "../../agent/api/session.ts";
 import { NOT_CONNECTED, type UpgradeOrder, type UpgradeReport } from "../../agent/api/upgrades.ts";
+import type { Watch, WatchAnswer } from "../../agent/api/watches.ts";
 import { type Budget, Budgets } from "../../agent/base/budgets.ts";
 import type { Clock, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
@@ -163,6 +165,11 @@ export class Hub {
     this.#latest = publication;
     this.#publishedAtMs = this.#deps.clock.nowMs();
     this.#deps.meter?.published();
+    this.#deps.log.debug("version published", {
+      ...publication.position,
+      hosts: publication.hosts.length,
+      sessions: this.#sessions.size,
+    });
     this.#hosts = new Map(publication.hosts.map((host) => [host.name, host]));
     for (const { name } of gone)
       this.#forget(name, absent?.has(name) ? CLOSE.wasAbsent : CLOSE.notEntitled);
@@ -264,6 +271,11 @@ export class Hub {
   /** Relays an order. The error says why the agent did not answer, or why it refused. */
   async upgrade(host: string, order: UpgradeOrder): Promise<Result<UpgradeReport, string>> {
     return this.#sessions.get(host)?.upgrade(order) ?? err(NOT_CONNECTED);
+  }
+
+  /** Undefined: the host's agent has no session here. */
+  watch(host: string, watch: Watch): Promise<Result<WatchAnswer, string>> | undefined {
+    return this.#sessions.get(host)?.watch(watch);
   }
 
   get sessionCount(): number {

@@ -52,6 +52,11 @@ export class ServerPresence {
     return interleaved([this.#deps.ownUrls(), ...this.#others]).slice(0, SERVERS_MAX);
   }
 
+  /** The URLs of each other server. */
+  get others(): ServerList["servers"] {
+    return this.#others.length === 0 ? [] : serverListOf(this.#others, 0).servers;
+  }
+
   /** The last look reached the store. */
   get isReady(): boolean {
     return this.#failedLooks === 0;

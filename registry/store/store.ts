@@ -122,6 +122,8 @@ export interface OperatorRecord {
   readonly readOnlySha256?: string;
   /** Namespaces in which the token writes; absent: none. */
   readonly writes?: readonly string[];
+  /** Namespaces whose calls the token may tap, or `*`; absent: none. Older servers ignore it. */
+  readonly taps?: readonly string[];
   readonly createdAtMs: number;
   /** Absent: never. So were tokens made before they expired. */
   readonly expiresAtMs?: number;

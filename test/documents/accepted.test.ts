@@ -76,9 +76,7 @@ const ALONE = /: there is none$|there is no such service|is in no `extensionProv
 
 /** Sections of a Telemetry that are refused by name. */
 const notYetIn = (text: string): string[] =>
-  ["metrics", "accessLogging"].flatMap((name) =>
-    text.includes(`\n  ${name}:`) ? `spec.${name}` : [],
-  );
+  ["metrics"].flatMap((name) => (text.includes(`\n  ${name}:`) ? `spec.${name}` : []));
 
 interface Validated {
   readonly isValid: boolean;

@@ -1,4 +1,5 @@
 // Running the host's firewall programs. Tests put `ip netns exec NAME` in front; nothing else ever differs.
+import type { Log } from "../../base/log.ts";
 
 export interface Ran {
   /** 127: there is no such program. */
@@ -48,6 +49,22 @@ export function hostRunner(prefix: readonly string[] = []): Runner {
     detach: (argv, descriptors) => detachProgram([...prefix, ...argv], descriptors),
   };
 }
+
+/** Writes a debug line for each program that ran. */
+export const loggedRunner = (runner: Runner, log: Log): Runner => ({
+  ...runner,
+  async run(argv, input) {
+    const startMs = performance.now();
+    const ran = await runner.run(argv, input);
+    log.debug("firewall program ran", {
+      command: argv.join(" ").slice(0, 200),
+      code: ran.code,
+      ms: Math.round(performance.now() - startMs),
+      stderr: ran.stderr.slice(0, 200) || undefined,
+    });
+    return ran;
+  },
+});
 
 function runProgram(argv: readonly string[], input: string | undefined): Promise<Ran> {
   return new Promise((resolve) => {

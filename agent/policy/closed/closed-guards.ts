@@ -127,7 +127,10 @@ export function closedConcurrencyLimit(
 }
 
 /** Fields of a MeshConfig that guard no workload: an agent that does not know them can leave them out. */
-const OPEN_MESH_FIELDS = ["outboundTrafficPolicy", "extensionProviders", "defaultProviders"];
+const OPEN_MESH_FIELDS = [
+  ...["outboundTrafficPolicy", "extensionProviders", "defaultProviders"],
+  ...["accessLogFile", "accessLogFormat", "accessLogEncoding"],
+];
 export const guardsNobody = (spec: unknown): boolean =>
   isMapping(spec) && Object.keys(spec).every((name) => OPEN_MESH_FIELDS.includes(name));
 

@@ -327,6 +327,18 @@ const LATER: Fields = {
 const TELEMETRY: Fields = {
   ...under("Telemetry", { selector: "mapping", tracing: "list" }),
   "MeshConfig.defaultProviders.tracing": "list",
+  "Telemetry.accessLogging": "list",
+  ...under("MeshConfig", {
+    accessLogFile: "string",
+    accessLogFormat: "string",
+    accessLogEncoding: ["TEXT", "JSON"],
+    "defaultProviders.accessLogging": "list",
+    ...under("extensionProviders", {
+      envoyFileAccessLog: "mapping",
+      syslog: "mapping",
+      envoyOtelAls: "mapping",
+    }),
+  }),
   "MeshConfig.extensionProviders.opentelemetry": "mapping",
 };
 

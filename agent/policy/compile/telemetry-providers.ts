@@ -21,7 +21,8 @@ export class TelemetryProviders {
   constructor({ MeshConfig: [config] }: Sources, mesh: ProviderMesh, problems: ProblemList) {
     this.config = config;
     this.#problems = problems;
-    config?.spec.extensionProviders?.forEach(({ name, opentelemetry: spec }, i) => {
+    config?.spec.extensionProviders?.forEach(({ name, opentelemetry, envoyOtelAls }, i) => {
+      const spec = opentelemetry ?? envoyOtelAls;
       if (spec === undefined) return;
       const found = findProviderPort(spec, config.namespace, mesh, spec.http === undefined);
       if (typeof found !== "string") this.#collectors.set(name, collectorOf(name, spec, found));

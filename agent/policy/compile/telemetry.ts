@@ -1,8 +1,10 @@
 // Which Telemetry resources apply to a workload, by Istio's rules: the mesh's, then its namespace's, then the one that selects it.
 // https://istio.io/latest/docs/tasks/observability/telemetry/#scope-inheritance-and-overrides
+
 import type { TelemetrySpec } from "../../api/telemetry.ts";
 import { type Labels, labelsHold } from "../labels.ts";
 import type { Telemetry } from "../telemetry.ts";
+import { checkAccessLogs, compileAccessLogs } from "./access-logs.ts";
 import type { ProviderMesh } from "./authorities.ts";
 import type { ProblemList, Rule, Sources } from "./sources.ts";
 import { TelemetryProviders } from "./telemetry-providers.ts";
@@ -32,6 +34,7 @@ export class Telemetries {
     this.#rootNamespace = mesh.rootNamespace;
     this.#problems = problems;
     checkTracing(this.#resources, this.#providers);
+    checkAccessLogs(this.#resources, this.#providers);
   }
 
   /** To be spread into the workload. Without one: for programs of no workload, which follow the mesh's Telemetry. */
@@ -39,6 +42,7 @@ export class Telemetries {
     const layers = this.#layersOf(workload);
     const telemetry: Telemetry = {
       ...compileTracing(layers, this.#providers),
+      ...compileAccessLogs(layers, this.#providers),
     };
     return Object.keys(telemetry).length === 0 ? {} : { telemetry };
   }

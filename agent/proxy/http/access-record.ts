@@ -1,20 +1,56 @@
 // Access records in the words of Istio's JSON access log. What a record needs of a request head is taken when the head is
 // there, and only while the log is on.
+
+import type { Clock } from "../../base/clock.ts";
+import type { AccessRecord, LoggedCall } from "../../base/logged-call.ts";
 import type { Stream } from "../../base/net.ts";
-import type { AccessRecord } from "../../observe/access-log.ts";
 import { paramName } from "../../policy/tokens/token-places.ts";
-import type { RequestHead } from "../../protocol/http1/head.ts";
+import type { RequestHead, ResponseHead } from "../../protocol/http1/head.ts";
 import type { Target } from "../upstream/http-upstream.ts";
 import type { GrpcCall } from "./grpc-call.ts";
+import { KeptHead } from "./kept-head.ts";
 import type { ForwardPlan } from "./traffic-plan.ts";
 
-export interface RequestEntry {
-  readonly method: string;
-  readonly path: string;
-  readonly authority: string;
-  readonly userAgent: string | undefined;
-  readonly forwardedFor: string | undefined;
-  readonly requestId: string | undefined;
+/** The heads of one request and its response. An Exchange reuses it. */
+export class RequestEntry {
+  method = "";
+  authority = "";
+  /** A request that came without an id has the one that it got here, as in the next hop's record. */
+  madeId: string | undefined;
+  /** Of a sampled request. */
+  traceId: string | undefined;
+  /** When the head of the upstream's response came. */
+  answeredMs: number | undefined;
+  readonly request: KeptHead;
+  response: KeptHead | undefined;
+  #target = "";
+
+  constructor(headersMax: number) {
+    this.request = new KeptHead(headersMax);
+  }
+
+  begin(head: RequestHead): void {
+    this.method = head.method;
+    this.authority = head.authority;
+    this.#target = head.target;
+    this.madeId = undefined;
+    this.answeredMs = undefined;
+    this.request.keep(head);
+    this.response?.clear();
+  }
+
+  keepResponse(head: ResponseHead): void {
+    this.response ??= new KeptHead(head.dropped.length);
+    this.response.keep(head);
+  }
+
+  get path(): string {
+    return withoutTokens(this.#target);
+  }
+
+  get requestId(): string | undefined {
+    return this.request.joined("x-request-id") ?? this.madeId;
+  }
 }
 
 /** A request at its end. */
@@ -32,31 +68,12 @@ export interface EndedRequest {
   readonly responseBytes: number;
   readonly grpc: Pick<GrpcCall, "isFailed" | "label">;
   readonly response: { readonly speaksOld: boolean };
-  readonly tries: { readonly transportFailure: string | undefined };
+  readonly tries: { readonly transportFailure: string | undefined; readonly attempts: number };
 }
 
 /** What an errors-only access log writes down. */
-export const isFailed = ({ status, flags, grpc }: EndedRequest): boolean =>
+const isFailed = ({ status, flags, grpc }: EndedRequest): boolean =>
   status >= 400 || status === 0 || flags !== "-" || grpc.isFailed;
-
-export const requestEntry = (head: RequestHead): RequestEntry => ({
-  method: head.method,
-  path: withoutTokens(head.target),
-  authority: head.authority,
-  userAgent: head.joined("user-agent"),
-  forwardedFor: head.joined("x-forwarded-for"),
-  requestId: head.joined("x-request-id"),
-});
-
-/** A request that came without an id has the one that it got here, as in the next hop's record. */
-export const withMadeId = (
-  entry: RequestEntry | undefined,
-  /** Asked only where there is an entry: the text costs time. */
-  sender: { readonly madeId: string | undefined },
-): RequestEntry | undefined =>
-  entry === undefined || entry.requestId !== undefined
-    ? entry
-    : { ...entry, requestId: sender.madeId };
 
 /** Query parameters that hold tokens: RFC 6750 2.3, and what a RequestAuthentication of this host names. */
 const HIDDEN = new Set(["access_token"]);
@@ -89,16 +106,78 @@ export interface Peers {
   readonly certificate?: string | undefined;
 }
 
-export function requestRecord(
+/** A view of a request at its end. */
+export class EndedCall implements LoggedCall {
+  readonly traffic: LoggedCall["traffic"];
+  readonly durationMs: number;
+  readonly #request: EndedRequest;
+  readonly #downstream: Stream;
+  readonly #role: { peersOf(downstream: Stream): Peers };
+  readonly #clock: Clock;
+  #record: AccessRecord | undefined;
+
+  constructor(
+    request: EndedRequest,
+    downstream: Stream,
+    role: { peersOf(downstream: Stream): Peers },
+    traffic: LoggedCall["traffic"],
+    durationMs: number,
+    clock: Clock,
+  ) {
+    this.traffic = traffic;
+    this.durationMs = durationMs;
+    this.#request = request;
+    this.#downstream = downstream;
+    this.#role = role;
+    this.#clock = clock;
+  }
+
+  get status(): number | undefined {
+    return this.#request.status || undefined;
+  }
+  get flags(): string {
+    return this.#request.flags;
+  }
+  get isFailed(): boolean {
+    return isFailed(this.#request);
+  }
+  get attempts(): number {
+    return this.#request.tries.attempts;
+  }
+  get responseMs(): number | undefined {
+    const { entry, startMs } = this.#request;
+    return entry?.answeredMs === undefined ? undefined : Math.max(0, entry.answeredMs - startMs);
+  }
+  get record(): AccessRecord {
+    this.#record ??= requestRecord(
+      this.#request,
+      this.#downstream,
+      this.#role.peersOf(this.#downstream),
+      {
+        durationMs: this.durationMs,
+        wallMs: this.#clock.wallMs(),
+      },
+    );
+    return this.#record;
+  }
+
+  header(of: "request" | "response", name: string): string | undefined {
+    const value = this.#request.entry?.[of]?.joined(name);
+    return value !== undefined && URL_HEADERS.includes(name) ? withoutTokens(value) : value;
+  }
+}
+
+const URL_HEADERS = ["referer", "location"];
+
+function requestRecord(
   request: EndedRequest,
   downstream: Stream,
   peers: Peers,
-  times: { nowMs: number; wallMs: number },
+  { durationMs, wallMs }: { durationMs: number; wallMs: number },
 ): AccessRecord {
   const { entry, plan } = request;
-  const durationMs = times.nowMs - request.startMs;
   return {
-    start_time: new Date(times.wallMs - durationMs).toISOString(),
+    start_time: new Date(wallMs - durationMs).toISOString(),
     method: entry?.method,
     path: entry?.path,
     protocol: downstream.speaks ?? versionOf(request),
@@ -111,9 +190,10 @@ export function requestRecord(
     bytes_received: request.requestBytes,
     bytes_sent: request.responseBytes,
     duration: Math.round(durationMs),
-    user_agent: entry?.userAgent,
-    x_forwarded_for: entry?.forwardedFor,
+    user_agent: entry?.request.joined("user-agent"),
+    x_forwarded_for: entry?.request.joined("x-forwarded-for"),
     request_id: entry?.requestId,
+    trace_id: entry?.traceId,
     authority: entry?.authority,
     upstream_host: request.target?.endpoint.id,
     upstream_cluster: plan?.cluster?.view.name,

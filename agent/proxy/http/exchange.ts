@@ -10,7 +10,7 @@ import type { RequestHead } from "../../protocol/http1/head.ts";
 import { isIdempotent } from "../../resilience/retry.ts";
 import { FAILURES, type Failure, withRetriesSpent } from "../upstream/failure.ts";
 import type { Asker, HttpUpstream, Target } from "../upstream/http-upstream.ts";
-import { type RequestEntry, requestEntry, withMadeId } from "./access-record.ts";
+import { RequestEntry } from "./access-record.ts";
 import { BodyPace } from "./body-pace.ts";
 import { asksLogin, offersLogin } from "./connection-login.ts";
 import { CountedRequest } from "./counted-request.ts";
@@ -83,6 +83,8 @@ export class Exchange implements Due, Asker {
   entry: RequestEntry | undefined;
   /** Undefined: the request is not traced, or has ended. */
   trace: RequestTrace | undefined;
+  /** The memory of `entry`, for the next request. */
+  #spareEntry: RequestEntry | undefined;
   /** Kept if the request asks for a tunnel. */
   upgrade: KeptView | undefined;
   isHead = false;
@@ -168,6 +170,7 @@ export class Exchange implements Due, Asker {
     this.flags = "-";
     this.details = "via_upstream";
     this.decision = undefined;
+    this.entry = undefined;
     this.isHead = false;
     this.grpc.forget();
     this.tries.reset();
@@ -179,7 +182,11 @@ export class Exchange implements Due, Asker {
     this.isHead = head.isHead;
     this.isIdempotent = isIdempotent(head.method);
     this.isLogin = asksLogin(head);
-    if (this.#context.deps.accessLog.mode !== "off") this.entry = requestEntry(head);
+    if (this.#context.deps.accessLog.isOn) {
+      this.#spareEntry ??= new RequestEntry(head.dropped.length);
+      this.entry = this.#spareEntry;
+      this.entry.begin(head);
+    }
     this.response.begin(head);
     this.requestBody.begin(head);
     this.grpc.begin(head, this.requestBody, takesWeb);
@@ -229,7 +236,7 @@ export class Exchange implements Due, Asker {
       this.connection.refuse(FAILURES.head_too_long);
       return;
     }
-    this.entry = withMadeId(this.entry, sender);
+    if (this.entry !== undefined) this.entry.madeId = sender.madeId;
     this.plan = plan;
     if (plan.version !== undefined) this.#counted.sent(plan.version, this.startMs);
     this.tries.steer(plan, head, this.connection.from);
@@ -328,6 +335,10 @@ export class Exchange implements Due, Asker {
       return false;
     }
     if (this.tries.again(head.status, isReusable)) return false;
+    if (this.entry !== undefined) {
+      this.entry.answeredMs = this.#context.recentMs;
+      if (this.#context.deps.accessLog.readsResponses) this.entry.keepResponse(head);
+    }
     const { newCookie } = this.tries;
     const planned = this.plan?.response;
     const given = planned?.late ? finishPlan(planned, head, this.#answered(head.status)) : planned;

@@ -1,7 +1,7 @@
 // Values of the operators in a route's fields (base/field-format.ts). Those of the request are filled in when it is sent on, those of its
 // response when that is here.
 import { concat } from "../../base/bytes.ts";
-import { fillFormat, type Operator } from "../../base/field-format.ts";
+import { addressIn, fillFormat, type Operator, portIn } from "../../base/field-format.ts";
 import { formatTime } from "../../base/time-format.ts";
 import type { TlsFacts } from "../../base/tls-terms.ts";
 import type { HeaderEdit, HeaderField } from "../../policy/routing.ts";
@@ -209,10 +209,6 @@ function pseudo(name: string, head: RequestHead): string | undefined {
   if (name === ":scheme") return head.scheme;
   return name === ":authority" || name === "host" ? head.authority : undefined;
 }
-
-const addressIn = (place: string): string =>
-  place.slice(0, place.lastIndexOf(":")).replace(/^\[|\]$/g, "");
-const portIn = (place: string): string => place.slice(place.lastIndexOf(":") + 1);
 
 // ---- responses
 

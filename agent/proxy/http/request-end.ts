@@ -1,6 +1,6 @@
 // The end of every request, inbound and outbound. Only this file reports requests to metrics, traces and access log.
 import type { Stream } from "../../base/net.ts";
-import { isFailed, requestRecord } from "./access-record.ts";
+import { EndedCall } from "./access-record.ts";
 import type { Exchange } from "./exchange.ts";
 import type { HttpContext } from "./http-context.ts";
 import type { HttpRole } from "./http-role.ts";
@@ -12,6 +12,7 @@ export function endRequest(
   downstream: Stream,
   { recentMs: nowMs, deps: { accessLog, clock, metrics } }: HttpContext,
 ): void {
+  if (exchange.entry !== undefined) exchange.entry.traceId = exchange.trace?.traceId;
   exchange.trace?.end(exchange, downstream);
   exchange.trace = undefined;
   const family = role.familyOf(exchange);
@@ -29,7 +30,7 @@ export function endRequest(
     const labels = { stat_prefix: prefix, response_code: `${exchange.status}` };
     metrics.counter("ironmesh_route_requests_total", labels).add();
   }
-  if (!accessLog.wants(isFailed(exchange))) return;
-  const times = { nowMs, wallMs: clock.wallMs() };
-  accessLog.add(requestRecord(exchange, downstream, role.peersOf(downstream), times));
+  if (!accessLog.isOn) return;
+  const durationMs = nowMs - exchange.startMs;
+  accessLog.ended(new EndedCall(exchange, downstream, role, family.traffic, durationMs, clock));
 }

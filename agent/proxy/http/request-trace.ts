@@ -12,6 +12,8 @@ export interface RequestTracer {
 }
 
 export interface RequestTrace {
+  /** Hexadecimal. Absent: the request is not sampled. */
+  readonly traceId?: string;
   /** Writes the trace headers for the next hop. Call it within the event that began the trace. */
   propagate(
     head: RequestHead,

@@ -3,6 +3,7 @@
 //
 //   idle -> waiting? -> connecting? -> sent -> (response) idle
 //             ^---- backing off <---------|
+import type { LogFields } from "../../base/log.ts";
 import type { Stream } from "../../base/net.ts";
 import type { RequestView } from "../../policy/request-view.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
@@ -224,6 +225,8 @@ export class Tries implements Waiter {
 
   #use(upstream: HttpUpstream): void {
     this.#upstream = upstream;
+    if (this.#context.deps.log.isDebug)
+      this.#debug("endpoint chosen for a request", { isPooled: upstream.isConnected });
     upstream.begin(this.#exchange);
     upstream.cluster.countActive(upstream.target, 1);
   }
@@ -320,7 +323,21 @@ export class Tries implements Waiter {
 
   // ---- failing, and trying again
 
+  #debug(message: string, fields: LogFields): void {
+    const { plan, connection } = this.#exchange;
+    this.#context.deps.log.debug(message, {
+      from: `${connection.from.peerAddress}:${connection.from.peerPort}`,
+      route: plan?.name,
+      cluster: plan?.cluster?.view.name,
+      endpoint: this.target?.endpoint.id,
+      attempt: this.attempts,
+      ...fields,
+    });
+  }
+
   #failed(kind: TryFailure, failure: Failure): void {
+    if (this.#context.deps.log.isDebug)
+      this.#debug("attempt failed", { reason: kind, transport: this.transportFailure });
     this.reportLoss();
     this.drop();
     const retry = this.#exchange.plan?.retry;
@@ -338,6 +355,7 @@ export class Tries implements Waiter {
     const { plan } = this.#exchange;
     if (plan === undefined) return;
     const waitMs = this.#retries.next(plan, this.#position);
+    if (this.#context.deps.log.isDebug) this.#debug("retrying a request", { waitMs });
     this.#tryDueMs = NEVER;
     this.#outbox.rewind();
     this.#state = "backing_off";

@@ -89,6 +89,11 @@ export class Span implements RequestTrace {
     }
   }
 
+  /** It is the first field of the span. */
+  get traceId(): string {
+    return Buffer.from(this.#writer.bytes.subarray(2, 18)).toString("hex");
+  }
+
   propagate(
     head: RequestHead,
     plan: ForwardPlan,

@@ -1,5 +1,5 @@
 // The access record of a flow: a connection's, and how many datagrams went each way.
-import type { AccessRecord } from "../../observe/access-log.ts";
+import type { AccessRecord } from "../../base/logged-call.ts";
 import { type ConnectionFacts, connectionRecord } from "../connection-record.ts";
 
 export interface FlowTally {

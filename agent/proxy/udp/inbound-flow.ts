@@ -1,6 +1,8 @@
 // One caller's flow to a local app: authorized once, and again whenever the snapshot changes. A refused one is remembered, so that a caller
 // who goes on costs one decision and not one a datagram; allowed later, it begins anew.
+
 import type { DatagramSocket } from "../../base/datagrams.ts";
+import { recordedCall } from "../../base/logged-call.ts";
 import { FlowFamily } from "../../observe/flow-metrics.ts";
 import { watchedIn } from "../../observe/policy-log.ts";
 import type { Caller } from "../../policy/request-view.ts";
@@ -161,24 +163,24 @@ export class InboundFlow implements Flow {
 
   #log(flags: string): void {
     const { accessLog, clock } = this.#udp.plane.deps;
-    if (!accessLog.wants(flags !== "-" || this.#refusal !== undefined)) return;
+    if (!accessLog.isOn) return;
     const { appAddress, appPort } = this.#inbound.at.port;
     const { arrival, caller, peerPort } = this.#ends;
     const durationMs = clock.nowMs() - this.#startMs;
-    accessLog.add(
-      datagramRecord(flags, this.#tally, {
-        startedAt: clock.wallMs() - durationMs,
-        durationMs,
-        upstreamHost: `${appAddress}:${appPort}`,
-        upstreamCluster: `inbound|${appPort}||`,
-        route: "default",
-        details: this.#refusal?.details,
-        decision: this.#refusal?.decision ?? this.#limit.decision,
-        downstreamAddress: `${caller.address}:${peerPort}`,
-        downstreamIdentity: caller.identity,
-        localAddress: `${appAddress}:${appPort}`,
-        serverName: arrival.is === "mesh" ? arrival.serverName : undefined,
-      }),
-    );
+    const record = datagramRecord(flags, this.#tally, {
+      startedAt: clock.wallMs() - durationMs,
+      durationMs,
+      upstreamHost: `${appAddress}:${appPort}`,
+      upstreamCluster: `inbound|${appPort}||`,
+      route: "default",
+      details: this.#refusal?.details,
+      decision: this.#refusal?.decision ?? this.#limit.decision,
+      downstreamAddress: `${caller.address}:${peerPort}`,
+      downstreamIdentity: caller.identity,
+      localAddress: `${appAddress}:${appPort}`,
+      serverName: arrival.is === "mesh" ? arrival.serverName : undefined,
+    });
+    const isFailed = flags !== "-" || this.#refusal !== undefined;
+    accessLog.ended(recordedCall(this.#family.traffic, isFailed, record));
   }
 }

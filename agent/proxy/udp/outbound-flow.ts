@@ -1,8 +1,11 @@
 // One local program's datagrams towards one destination: an endpoint chosen once, and answers that seem to come from where it sent to.
+
 import type { Answerer, DatagramSocket } from "../../base/datagrams.ts";
 import { isLoopback } from "../../base/ip-text.ts";
+import { recordedCall } from "../../base/logged-call.ts";
 import type { MeshTarget, OriginalDestination } from "../../base/net.ts";
 import { FlowFamily } from "../../observe/flow-metrics.ts";
+import { type Traffic, UNKNOWN_PARTY } from "../../observe/request-metrics.ts";
 import type { Share } from "../connection/caller-shares.ts";
 import { endpointParty } from "../destined.ts";
 import type { ClientView } from "../mesh-view.ts";
@@ -311,23 +314,23 @@ export class OutboundFlow implements Flow, SessionUser {
     const flags = limited !== undefined ? "RL" : this.#family === undefined ? "UF" : "-";
     this.#family?.closed(flags);
     const { accessLog, clock } = this.#udp.plane.deps;
-    if (!accessLog.wants(flags !== "-")) return;
+    if (!accessLog.isOn) return;
     const { from, original, outside } = this.#ends;
-    accessLog.add(
-      datagramRecord(flags, this.#tally, {
-        startedAt: clock.wallMs() - (clock.nowMs() - this.#startMs),
-        durationMs: clock.nowMs() - this.#startMs,
-        upstreamHost: target?.endpoint.id,
-        upstreamCluster: this.#cluster.view.name,
-        route: this.#route ?? "default",
-        details: undefined,
-        decision: limited,
-        downstreamAddress: `${from.address}:${from.port}`,
-        downstreamIdentity: outside === undefined ? this.#client.identity : undefined,
-        localAddress: `${original.address}:${original.port}`,
-        serverName: undefined,
-      }),
-    );
+    const record = datagramRecord(flags, this.#tally, {
+      startedAt: clock.wallMs() - (clock.nowMs() - this.#startMs),
+      durationMs: clock.nowMs() - this.#startMs,
+      upstreamHost: target?.endpoint.id,
+      upstreamCluster: this.#cluster.view.name,
+      route: this.#route ?? "default",
+      details: undefined,
+      decision: limited,
+      downstreamAddress: `${from.address}:${from.port}`,
+      downstreamIdentity: outside === undefined ? this.#client.identity : undefined,
+      localAddress: `${original.address}:${original.port}`,
+      serverName: undefined,
+    });
+    const traffic = this.#family?.traffic ?? trafficOf(this.#client, this.#cluster, target);
+    accessLog.ended(recordedCall(traffic, flags !== "-", record));
   }
 }
 
@@ -337,12 +340,18 @@ function familyOf(
   cluster: UpstreamCluster,
   target: Target,
 ): FlowFamily {
-  target.flowFamily ??= new FlowFamily(plane.deps.metrics, {
-    reporter: "source",
-    source: client.party,
-    destination: endpointParty(target),
-    service: cluster.view.service ?? { host: "unknown", name: "unknown", namespace: "unknown" },
-    security: target.endpoint.mesh ? "mutual_tls" : "none",
-  });
+  target.flowFamily ??= new FlowFamily(plane.deps.metrics, trafficOf(client, cluster, target));
   return target.flowFamily;
 }
+
+const trafficOf = (
+  client: ClientView,
+  cluster: UpstreamCluster,
+  target: Target | undefined,
+): Traffic => ({
+  reporter: "source",
+  source: client.party,
+  destination: target === undefined ? UNKNOWN_PARTY : endpointParty(target),
+  service: cluster.view.service ?? { host: "unknown", name: "unknown", namespace: "unknown" },
+  security: target?.endpoint.mesh ? "mutual_tls" : "none",
+});

@@ -1,0 +1,117 @@
+// Answers the server's questions for `meshctl tap` and `meshctl logs` from all data threads. The agent enforces its own bounds, whatever a server asks.
+import { compileCallFilter } from "../api/call-filter.ts";
+import {
+  TAIL_MAX,
+  WATCH_CHARS_MAX,
+  WATCH_FILTER_CHARS_MAX,
+  WATCH_LEASE_MS,
+  WATCH_RATE_MAX,
+  WATCHES_MAX,
+  type Watch,
+  type WatchAnswer,
+} from "../api/watches.ts";
+import type { Clock, Timers } from "../base/clock.ts";
+import type { Log } from "../base/log.ts";
+import { err, ok, type Result } from "../base/result.ts";
+import { type ThreadCalls, watchBudgets } from "../observe/call-watches.ts";
+import type { ThreadHandle } from "./thread-messages.ts";
+
+export interface WatchDeskDeps {
+  threads(): readonly Pick<ThreadHandle, "send">[];
+  unseenConnections(): number;
+  readonly clock: Clock;
+  readonly timers: Timers;
+  readonly log: Log;
+}
+
+/** The server waits 3 s. */
+const ANSWER_WITHIN_MS = 2_000;
+
+export class WatchDesk {
+  readonly #deps: WatchDeskDeps;
+  readonly #hasRoom: (watch: Watch) => boolean;
+  /** When each watch was read last. */
+  readonly #readMs = new Map<string, number>();
+  readonly #asking = new Map<number, (calls: ThreadCalls) => void>();
+  #turn = 0;
+
+  constructor(deps: WatchDeskDeps) {
+    this.#deps = deps;
+    this.#hasRoom = watchBudgets(deps.clock);
+  }
+
+  /** `asked`: as the server sent it. The error is a sentence for the operator. */
+  async read(asked: unknown): Promise<Result<WatchAnswer, string>> {
+    const watch = parseWatch(asked);
+    if (watch === undefined) return err("it cannot read this watch: upgrade it");
+    const nowMs = this.#deps.clock.nowMs();
+    for (const [id, readMs] of this.#readMs)
+      if (nowMs - readMs >= WATCH_LEASE_MS) this.#readMs.delete(id);
+    const isNew = !this.#readMs.has(watch.id);
+    if (isNew && this.#readMs.size >= WATCHES_MAX)
+      return err(`it serves ${WATCHES_MAX} watches already; each ends 15 s after its command`);
+    if (isNew) this.#deps.log.info("an operator watches calls", { kind: watch.kind });
+    this.#readMs.set(watch.id, nowMs);
+    const answers = await this.#ask(isNew ? watch : { ...watch, tail: 0 });
+    if (answers.length === 0) return err("its data threads did not answer");
+    // Each line begins with its start time.
+    const earlier = answers
+      .flatMap((one) => one.earlier)
+      .sort()
+      .slice(-watch.tail);
+    const fresh = answers.flatMap((one) => one.lines).sort();
+    let chars = 0;
+    const lines = [...earlier, ...fresh.filter(() => this.#hasRoom(watch))].filter((line) => {
+      chars += line.length;
+      return chars <= watch.charsMax;
+    });
+    const left = earlier.length + fresh.length - lines.length;
+    return ok({
+      ...{ lines, isNew, unseenConnections: this.#deps.unseenConnections() },
+      skipped: answers.reduce((sum, one) => sum + one.skipped, left),
+      isLogged: answers.some((one) => one.isLogged),
+    });
+  }
+
+  heard(turn: number, calls: ThreadCalls): void {
+    this.#asking.get(turn)?.(calls);
+  }
+
+  #ask(watch: Watch): Promise<readonly ThreadCalls[]> {
+    const [threads, turn] = [this.#deps.threads(), ++this.#turn];
+    const answers: ThreadCalls[] = [];
+    return new Promise((resolve) => {
+      const end = (): void => {
+        late.cancel();
+        this.#asking.delete(turn);
+        resolve(answers);
+      };
+      const late = this.#deps.timers.after(ANSWER_WITHIN_MS, end);
+      this.#asking.set(turn, (calls) => {
+        if (answers.push(calls) === threads.length) end();
+      });
+      for (const thread of threads) thread.send({ type: "watch", turn, watch });
+    });
+  }
+}
+
+const isWithin = (value: unknown, min: number, max: number): boolean =>
+  typeof value === "number" && Number.isInteger(value) && value >= min && value <= max;
+
+function parseWatch(value: unknown): Watch | undefined {
+  const watch = (value ?? {}) as Watch;
+  const { id, kind, filter, workloads, direction } = watch;
+  const isWatch =
+    typeof id === "string" &&
+    isWithin(id.length, 1, 64) &&
+    (kind === "tap" || kind === "logs") &&
+    (direction === "inbound" || direction === "outbound") &&
+    isWithin(watch.rate, 1, WATCH_RATE_MAX) &&
+    isWithin(watch.tail, 0, TAIL_MAX) &&
+    isWithin(watch.charsMax, 1, WATCH_CHARS_MAX) &&
+    Array.isArray(workloads) &&
+    typeof filter === "string" &&
+    filter.length <= WATCH_FILTER_CHARS_MAX &&
+    compileCallFilter(filter).ok;
+  return isWatch ? watch : undefined;
+}

@@ -1,0 +1,53 @@
+// Calls as OTLP log records, for the provider `envoyOtelAls`. https://opentelemetry.io/docs/specs/otel/logs/data-model/
+import type { LoggedCall } from "../../base/logged-call.ts";
+import type { OpenLogExport } from "../../observe/access-outputs.ts";
+import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
+import type { Plane } from "../plane.ts";
+import { type OtlpExporter, resourceOf } from "./otlp-exporter.ts";
+import type { OtlpQueue } from "./otlp-queue.ts";
+
+/** Fields of a LogRecord. */
+const [TIME, SEVERITY, BODY, ATTRIBUTES, TRACE_ID, OBSERVED_TIME] = [1, 2, 5, 6, 9, 11];
+const [INFO, WARN] = [9, 13];
+
+export function logExports(plane: Plane, exporter: OtlpExporter): OpenLogExport {
+  const writer = new OtlpWriter();
+  return ({ collector, logName }, render, owner) => {
+    let queue: OtlpQueue | undefined;
+    return (call, line) => {
+      const client = queue === undefined ? plane.view?.clientOf(owner) : undefined;
+      if (client !== undefined) {
+        const resource = { ...resourceOf(client), log_name: logName };
+        queue = exporter.queue({ collector, signal: "logs", client, resource });
+      }
+      const [body, labels] = [render.body(call, line), render.attributes?.(call, line)];
+      queue?.add(writeRecord(writer, call, { body, labels, wallMs: plane.deps.clock.wallMs() }));
+    };
+  };
+}
+
+/** `labels`: a JSON object. The result is valid until the writer's next use. */
+function writeRecord(
+  writer: OtlpWriter,
+  call: LoggedCall,
+  { body, labels = "{}", wallMs }: { body: string; labels: string | undefined; wallMs: number },
+): Uint8Array {
+  const traceId = call.record["trace_id"];
+  writer.length = 0;
+  writer.time(TIME, wallMs - call.durationMs);
+  writer.time(OBSERVED_TIME, wallMs);
+  writer.number(SEVERITY, call.isFailed ? WARN : INFO);
+  const start = writer.open(BODY);
+  writer.text(1, body);
+  writer.close(start);
+  for (const [key, value] of Object.entries(JSON.parse(labels)))
+    if (value !== null) writer.attribute(ATTRIBUTES, key, attributeOf(value));
+  if (traceId !== undefined) writer.id(TRACE_ID, new TextEncoder().encode(`${traceId}`));
+  return writer.written;
+}
+
+/** Counts stay numbers. Nested labels become their JSON. */
+const attributeOf = (value: unknown): string | number =>
+  typeof value === "string" || (Number.isSafeInteger(value) && Number(value) >= 0)
+    ? (value as string | number)
+    : JSON.stringify(value);

@@ -1,0 +1,108 @@
+// A data thread's logs. The main thread writes them. The code of formats, filters and watches is loaded when one is needed.
+import type { Watch } from "../api/watches.ts";
+import { Budgets } from "../base/budgets.ts";
+import type { Clock } from "../base/clock.ts";
+import type { Log, LogFields, LogLevel } from "../base/log.ts";
+import type { FromThread } from "../control/thread-messages.ts";
+import { ACCESS_LOG_DEFAULTS, AccessLog, type AccessLogMode } from "../observe/access-log.ts";
+import type { AccessOutputs, OpenLogExport } from "../observe/access-outputs.ts";
+import type { Loop } from "../os/loop.ts";
+import type { Snapshot } from "../policy/snapshot.ts";
+
+interface ThreadLogsDeps {
+  readonly loop: Loop;
+  tell(message: FromThread): void;
+  /** Ends the thread. */
+  fail(error: unknown): void;
+}
+
+export class ThreadLogs {
+  readonly log: Log & { isDebug: boolean };
+  readonly access: AccessLog;
+  readonly #deps: ThreadLogsDeps;
+  #outputs: AccessOutputs | undefined;
+  #openExport: OpenLogExport | undefined;
+  #loading: Promise<AccessOutputs> | undefined;
+
+  constructor(mode: AccessLogMode, deps: ThreadLogsDeps) {
+    this.#deps = deps;
+    this.log = toldLog(deps.loop, deps.tell);
+    this.access = new AccessLog(
+      { ...ACCESS_LOG_DEFAULTS, mode },
+      { write: (lines, dropped) => deps.tell({ type: "access", lines, dropped }) },
+    );
+    this.setMode(mode);
+  }
+
+  /** A log that is on keeps its last lines for `meshctl logs`. */
+  setMode(mode: AccessLogMode): void {
+    this.access.mode = mode;
+    if (mode !== "off") this.#withOutputs(() => {});
+  }
+
+  /** Calls `serve` once the snapshot's logs are in place, so that its first call is logged too. */
+  follow(snapshot: Snapshot, loadExports: () => Promise<OpenLogExport>, serve: () => void): void {
+    const rules = [snapshot.host, ...snapshot.workloads].flatMap(({ telemetry }) =>
+      Object.values(telemetry?.accessLogs ?? {}).flat(),
+    );
+    const follow = (outputs: AccessOutputs | undefined): void => {
+      outputs?.follow(snapshot, this.#openExport);
+      serve();
+    };
+    if (rules.length === 0) follow(this.#outputs);
+    else if (this.#openExport !== undefined || rules.every(({ to }) => to.is !== "otlp"))
+      this.#withOutputs(follow);
+    else
+      loadExports()
+        .then((open) => {
+          this.#openExport = open;
+          this.#withOutputs(follow);
+        })
+        .catch(this.#deps.fail);
+  }
+
+  read(turn: number, watch: Watch): void {
+    this.#withOutputs((outputs) =>
+      this.#deps.tell({ type: "watch", turn, calls: outputs.read(watch) }),
+    );
+  }
+
+  #withOutputs(use: (outputs: AccessOutputs) => void): void {
+    if (this.#outputs !== undefined) {
+      use(this.#outputs);
+      return;
+    }
+    const { loop, tell, fail } = this.#deps;
+    this.#loading ??= import("../observe/access-outputs.ts").then(({ AccessOutputs }) => {
+      this.#outputs = new AccessOutputs({
+        ...{ accessLog: this.access, clock: loop, timers: loop.wheel },
+        write: (to, lines, dropped) => tell({ type: "access", to, lines, dropped }),
+      });
+      return this.#outputs;
+    });
+    this.#loading.then(use).catch(fail);
+  }
+}
+
+/** Debug lines of one message and thread. Under load, each connection would otherwise cost several. */
+const DEBUG_LINES = { burst: 100, regainMs: 50 };
+
+function toldLog(clock: Clock, tell: ThreadLogsDeps["tell"]): ThreadLogs["log"] {
+  const line =
+    (level: LogLevel) =>
+    (message: string, fields?: LogFields): void =>
+      tell({ type: "log", level, message, fields });
+  const budgets = new Budgets(DEBUG_LINES, clock);
+  const suppressed = new Map<string, number>();
+  return {
+    ...{ isDebug: false, error: line("error"), warn: line("warn"), info: line("info") },
+    debug(message, fields) {
+      const before = suppressed.get(message);
+      if (budgets.take(message) > 0) suppressed.set(message, (before ?? 0) + 1);
+      else {
+        suppressed.delete(message);
+        line("debug")(message, { ...fields, suppressed: before });
+      }
+    },
+  };
+}

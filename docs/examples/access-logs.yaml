@@ -1,0 +1,24 @@
+# Every call as JSON in a file. Failed and slow calls also go to the host's syslog. See docs/logs.md.
+apiVersion: ironmesh.dev/v1
+kind: MeshConfig
+metadata: { name: mesh, namespace: istio-system }
+spec:
+  extensionProviders:
+    - name: file
+      envoyFileAccessLog:
+        path: /var/log/ironmesh/access.log
+        logFormat: { labels: {} }
+        rotation: { maxMegabytes: 100, maxFiles: 5 }
+    - name: syslog
+      syslog:
+        logFormat:
+          text: '%DOWNSTREAM_PEER_URI_SAN% "%REQ(:METHOD)% %PATH(NQ)%" %RESPONSE_CODE% %RESPONSE_FLAGS% %DURATION%'
+---
+apiVersion: telemetry.istio.io/v1
+kind: Telemetry
+metadata: { name: mesh, namespace: istio-system }
+spec:
+  accessLogging:
+    - providers: [{ name: file }]
+    - providers: [{ name: syslog }]
+      filter: { expression: "ironmesh.failed || request.duration > duration('1s')" }

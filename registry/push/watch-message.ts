@@ -1,0 +1,36 @@
+// An agent's answer to a watch (agent/api/watches.ts), bounded at the door.
+import * as z from "zod";
+import { WATCH_CHARS_MAX, WATCH_RATE_MAX } from "../../agent/api/watches.ts";
+import { type AccessRecord, LINE_BYTES_MAX } from "../../agent/base/logged-call.ts";
+
+export const watchReply = z.strictObject({
+  type: z.literal("watch"),
+  turn: z.int().nonnegative(),
+  answer: z
+    .strictObject({
+      lines: z
+        .array(z.string().max(LINE_BYTES_MAX))
+        .max(4 * WATCH_RATE_MAX)
+        .refine((lines) => charsOf(lines) <= WATCH_CHARS_MAX, "are too long"),
+      skipped: z.int().nonnegative(),
+      isNew: z.boolean(),
+      isLogged: z.boolean(),
+      unseenConnections: z.int().nonnegative(),
+    })
+    .optional(),
+  error: z.string().max(256).optional(),
+});
+
+export const charsOf = (lines: readonly string[]): number =>
+  lines.reduce((sum, line) => sum + line.length, 0);
+
+const record = z.record(z.string().regex(/^[a-z_]{1,64}$/), z.union([z.string(), z.number()]));
+
+/** Undefined: the line is no flat JSON object. */
+export function parseRecord(line: string): AccessRecord | undefined {
+  try {
+    return record.safeParse(JSON.parse(line)).data;
+  } catch {
+    return undefined;
+  }
+}

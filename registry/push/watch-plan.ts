@@ -1,0 +1,120 @@
+// What a watch means in one version of the mesh: the hosts to ask, the filter for each, and the namespaces whose role it needs. Pure.
+import type { ExplainRefusal } from "../../agent/api/explain.ts";
+import type { Watch, WatchRequest, WatchSide } from "../../agent/api/watches.ts";
+import { err, ok, type Result } from "../../agent/base/result.ts";
+import { taskWorkloadOf } from "../../agent/base/task-mark.ts";
+import {
+  type Directory,
+  findCaller,
+  findTarget,
+  type KnownWorkload,
+} from "../../agent/policy/explain/directory.ts";
+import type { MeshFacts } from "./mesh-facts.ts";
+
+export interface WatchPlan {
+  /** The target's full name. */
+  readonly target: string;
+  readonly side: WatchSide;
+  /** `*`: all. */
+  readonly namespaces: readonly string[];
+  /** By host. */
+  readonly hosts: ReadonlyMap<string, Pick<Watch, "filter" | "workloads" | "direction">>;
+}
+
+/** Requests hold printable ASCII only, for which JSON's strings are CEL's. */
+const quoted = (text: string | readonly string[]): string => JSON.stringify(text);
+
+export function planWatch(
+  request: WatchRequest,
+  directory: Directory,
+  facts: MeshFacts,
+): Result<WatchPlan, ExplainRefusal> {
+  const found = findTarget(directory, request.target);
+  if (!found.ok) return err(withAdvice(found.error, "name a service or a workload"));
+  const conditions = conditionsOf(request, directory);
+  if (!conditions.ok) return conditions;
+  const { service, workloads } = found.value;
+  const known = ({ namespace, name }: KnownWorkload) => facts.workload(namespace, name);
+  const nameOf = (one: KnownWorkload): string =>
+    `${one.namespace}/${taskWorkloadOf(one.name, known(one)?.labels ?? {}) ?? one.name}`;
+  const serves = service !== undefined || workloads.some((one) => known(one)?.services.length);
+  const side =
+    request.side ?? (workloads.length === 0 ? "callers" : serves ? "inbound" : "outbound");
+  const namespaces = [...new Set(workloads.map(({ namespace }) => namespace))];
+  const plan = { target: service?.host ?? request.target, side, namespaces };
+  if (side === "callers") {
+    if (service === undefined) return err(NEEDS_SERVICE);
+    const filter = [
+      `ironmesh.direction == "outbound"`,
+      `ironmesh.service == ${quoted(service.host)}`,
+      ...conditions.value,
+    ];
+    const asked = { filter: filter.join(" && "), workloads: [], direction: "outbound" } as const;
+    // Only a service's own workloads would receive these calls anyway. A ServiceEntry must not open other namespaces' calls.
+    const isOwn =
+      workloads.length > 0 && facts.endpointsOf(service.host).every((one) => one.hasAgent);
+    const hosts = new Map(directory.hosts.map(({ name }) => [name, asked]));
+    return ok({ ...plan, namespaces: isOwn ? namespaces : ["*"], hosts });
+  }
+  if (workloads.length === 0) return err(NO_AGENT);
+  const places = workloads.flatMap((one) =>
+    [...(known(one)?.hosts ?? [])].map((host) => ({ host, name: nameOf(one) })),
+  );
+  const hosts = [...Map.groupBy(places, ({ host }) => host)].map(([host, some]) => {
+    const names = [...new Set(some.map(({ name }) => name))];
+    const filter = [
+      `ironmesh.direction == ${quoted(side)}`,
+      `ironmesh.workload in ${quoted(names)}`,
+      ...(side === "inbound" && service
+        ? [`ironmesh.service in ${quoted([service.host, "unknown"])}`]
+        : []),
+      ...conditions.value,
+    ];
+    return [host, { filter: filter.join(" && "), workloads: names, direction: side }] as const;
+  });
+  return ok({ ...plan, hosts: new Map(hosts) });
+}
+
+/** Only fields that a tap shows: a filter on a query or a header would reveal it bit by bit. */
+function conditionsOf(
+  request: WatchRequest,
+  directory: Directory,
+): Result<string[], ExplainRefusal> {
+  const { statuses, isFailed, minDurationMs, from, method, pathPrefix } = request;
+  const caller = from === undefined ? undefined : findCaller(directory, from);
+  if (caller?.ok === false) return caller;
+  const identity = caller?.value.identity;
+  const conditions = [
+    isFailed && "ironmesh.failed",
+    statuses && `(${statuses.map(statusCondition).join(" || ")})`,
+    minDurationMs && `request.duration >= duration("${minDurationMs}ms")`,
+    caller &&
+      (identity
+        ? `connection.uri_san_peer_certificate == ${quoted(identity)}`
+        : "!has(source.principal)"),
+    method && `request.method == ${quoted(method)}`,
+    pathPrefix && `request.url_path.startsWith(${quoted(pathPrefix)})`,
+  ];
+  return ok(conditions.filter((one) => typeof one === "string"));
+}
+
+const statusCondition = (status: string): string =>
+  status.endsWith("xx")
+    ? `response.code >= ${status[0]}00 && response.code <= ${status[0]}99`
+    : `response.code == ${status}`;
+
+const withAdvice = (refusal: ExplainRefusal, advice: string): ExplainRefusal =>
+  refusal.code === "unknown_name"
+    ? { ...refusal, next: `${advice}; \`meshctl get workloads\` shows them` }
+    : refusal;
+
+const NEEDS_SERVICE: ExplainRefusal = {
+  code: "invalid_question",
+  message: "--callers needs a service, and this name is a workload's",
+  next: "name one of its services",
+};
+const NO_AGENT: ExplainRefusal = {
+  code: "invalid_question",
+  message: "no workload with an agent runs this service",
+  next: "use --callers, which asks the agents of its callers",
+};
