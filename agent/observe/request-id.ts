@@ -11,6 +11,8 @@ const DIGITS = bytesOf("0123456789abcdef");
 
 export class RequestIds {
   readonly #field = bytesOf(REQUEST_ID);
+  /** The id that was written last, as ASCII. */
+  readonly lastBytes = this.#field.subarray(ID_AT, ID_END);
   readonly #random: Random;
 
   constructor(random: Random) {

@@ -7,7 +7,12 @@ import type { RequestHead } from "./http1/head.ts";
 /** Bits of a set of formats. */
 export const FORMATS = { W3C: 1, B3_SINGLE: 2, B3: 4 } as const;
 
-const DIGITS = bytesOf("0123456789abcdef");
+/** By byte: its value as a lower-case hexadecimal digit, or -256. */
+const DIGIT_VALUES = Int16Array.from({ length: 256 }, (_, byte) => {
+  const value = "0123456789abcdef".indexOf(String.fromCharCode(byte));
+  return value < 0 ? -256 : value;
+});
+const THREE = 51;
 const ZERO = 48;
 const DASH = 45;
 /** Offsets in `00-TRACE-PARENT-FLAGS`. */
@@ -40,10 +45,13 @@ interface Lines {
 
 /** Of the request at hand; a thread reuses one. Ids are lower-case hexadecimal digits. */
 export class TraceContext {
-  readonly traceId = new Uint8Array(32);
-  readonly parentId = new Uint8Array(16);
+  readonly #line = bytesOf(`traceparent: 00-${"0".repeat(32)}-${"0".repeat(16)}-00\r\n`);
+  readonly #words = new DataView(this.#line.buffer, this.#line.byteOffset + VALUE_AT);
+  /** This and `spanId` are parts of the line that the next hop gets. */
+  readonly traceId = this.#line.subarray(VALUE_AT + TRACE_AT, VALUE_AT + PARENT_AT - 1);
   /** The parent for the next hop. */
-  readonly spanId = new Uint8Array(16);
+  readonly spanId = this.#line.subarray(VALUE_AT + PARENT_AT, VALUE_AT + FLAGS_AT - 1);
+  readonly parentId = new Uint8Array(16);
   hasParent = false;
   /** Undefined: no earlier hop decided. */
   isSampled: boolean | undefined;
@@ -55,7 +63,6 @@ export class TraceContext {
   #isDebug = false;
   /** B3 keeps a trace id of 64 bits short. */
   #isShort = false;
-  readonly #line = bytesOf(`traceparent: 00-${"0".repeat(32)}-${"0".repeat(16)}-00\r\n`);
 
   /** A valid `traceparent` wins, then `b3`, then `x-b3-*`. Invalid headers count as absent. */
   read(head: RequestHead): void {
@@ -66,6 +73,7 @@ export class TraceContext {
     this.#isShort = false;
     this.hasParent = this.#readParent(head);
     this.formats = this.hasParent ? FORMATS.W3C : 0;
+    if (!mayHaveB3(head)) return;
     const single = readSingleB3(head);
     if (single !== undefined) this.#meet(single, FORMATS.B3_SINGLE);
     const multiple = readMultipleB3(head);
@@ -111,8 +119,8 @@ export class TraceContext {
   /** Settles the decision and the ids for the next hop. A hop that records no span passes its parent's id on. */
   decide(isSampled: boolean, random: Random): void {
     this.isSampled = isSampled;
-    if (!this.hasParent) fillId(this.traceId, random);
-    if (isSampled || !this.hasParent) fillId(this.spanId, random);
+    if (!this.hasParent) fillId(this.#words, TRACE_AT, 32, random);
+    if (isSampled || !this.hasParent) fillId(this.#words, PARENT_AT, 16, random);
     else this.spanId.set(this.parentId);
   }
 
@@ -122,8 +130,6 @@ export class TraceContext {
       head.drop("traceparent");
       if ((this.formats & FORMATS.W3C) === 0) head.drop("tracestate");
       const line = this.#line;
-      line.set(this.traceId, VALUE_AT + TRACE_AT);
-      line.set(this.spanId, VALUE_AT + PARENT_AT);
       line[VALUE_AT + FLAGS_AT + 1] = ZERO + this.#flags + (this.isSampled ? 1 : 0);
       out.append(line);
     }
@@ -167,11 +173,7 @@ export function formatsAmong(names: readonly string[]): number {
 
 const textOf = (id: Uint8Array): string => readLatin1(id, 0, id.length);
 
-/** Negative: no lower-case hexadecimal digit. */
-function digitOf(byte: number): number {
-  if (byte >= ZERO && byte <= 57) return byte - ZERO;
-  return byte >= 97 && byte <= 102 ? byte - 87 : -256;
-}
+const digitOf = (byte: number): number => DIGIT_VALUES[byte] as number;
 
 const byteAt = (bytes: Uint8Array, at: number): number =>
   16 * digitOf(bytes[at] as number) + digitOf(bytes[at + 1] as number);
@@ -187,14 +189,31 @@ function readId(bytes: Uint8Array, at: number, id: Uint8Array): boolean {
   return bits > 0 && bytes[at - 1] === DASH;
 }
 
-function fillId(id: Uint8Array, random: Random): void {
+/** Writes `digits` random digits at `from`, not all of them 0. */
+function fillId(words: DataView, from: number, digits: number, random: Random): void {
   let any = 0;
   while (any === 0)
-    for (let at = 0; at < id.length; at += 8) {
+    for (let at = from; at < from + digits; at += 8) {
       const bits = random.int32();
       any |= bits;
-      for (let i = 0; i < 8; i++) id[at + i] = DIGITS[(bits >>> (4 * i)) & 15] as number;
+      words.setInt32(at, fourDigitsOf(bits), true);
+      words.setInt32(at + 4, fourDigitsOf(bits >> 4), true);
     }
+}
+
+/** The low half of each byte as a hexadecimal digit. Adding 6 carries for those above 9, which become letters. */
+function fourDigitsOf(bits: number): number {
+  const halves = bits & 0x0f0f0f0f;
+  return halves + 0x30303030 + 39 * (((halves + 0x06060606) >> 4) & 0x01010101);
+}
+
+/** One look at each name: `b3` has a 3 as its second character, and `x-b3-*` as its fourth. */
+function mayHaveB3({ bytes, fields, fieldCount }: RequestHead): boolean {
+  for (let i = 0; i < fieldCount; i++) {
+    const at = fields[4 * i] as number;
+    if (bytes[at + 1] === THREE || bytes[at + 3] === THREE) return true;
+  }
+  return false;
 }
 
 /** Of repeated headers the first counts. */

@@ -54,7 +54,7 @@ export class OtlpWriter {
     const { bytes } = this;
     let at = from;
     let rest = value;
-    for (; rest >= 128; rest = Math.floor(rest / 128)) bytes[at++] = (rest % 128) + 128;
+    for (; rest >= 128; rest = Math.floor(rest / 128)) bytes[at++] = (rest & 127) | 128;
     bytes[at] = rest;
     return at + 1;
   }
@@ -141,29 +141,41 @@ export class OtlpWriter {
     this.close(pair);
   }
 
-  /** A KeyValue whose text is a peer's bytes from[start..end). Invalid UTF-8 is replaced. */
+  /** A KeyValue with an ASCII key, whose text is a peer's bytes from[start..end). Invalid UTF-8 is replaced. */
   rawAttribute(field: number, key: string, from: Uint8Array, start: number, end: number): void {
-    const before = this.length;
-    const pair = this.open(field);
-    this.text(1, key);
-    const any = this.open(2);
-    const text = this.open(1);
-    const bytes = this.#reserve(end - start);
+    if (!this.#shortAttribute(field, key, from, start, end))
+      this.attribute(field, key, decoder.decode(from.subarray(start, end)));
+  }
+
+  /** The usual case in one pass. False: the value is not ASCII, or a length needs a second byte. */
+  #shortAttribute(
+    field: number,
+    key: string,
+    from: Uint8Array,
+    start: number,
+    end: number,
+  ): boolean {
+    const size = key.length + end - start + 6;
+    if (size >= 128) return false;
+    const bytes = this.#reserve(size + 2);
+    let at = this.length;
+    bytes[at++] = field * 8 + LENGTH;
+    bytes[at++] = size;
+    bytes[at++] = 1 * 8 + LENGTH;
+    bytes[at++] = key.length;
+    for (let i = 0; i < key.length; i++) bytes[at++] = key.charCodeAt(i);
+    bytes[at++] = 2 * 8 + LENGTH;
+    bytes[at++] = end - start + 2;
+    bytes[at++] = 1 * 8 + LENGTH;
+    bytes[at++] = end - start;
     let bits = 0;
     for (let i = start; i < end; i++) {
       const byte = from[i] as number;
-      bytes[text + i - start] = byte;
+      bytes[at++] = byte;
       bits |= byte;
     }
-    if (bits >= 128) {
-      this.length = before;
-      this.attribute(field, key, decoder.decode(from.subarray(start, end)));
-      return;
-    }
-    this.length = text + end - start;
-    this.close(text);
-    this.close(any);
-    this.close(pair);
+    if (bits < 128) this.length = at;
+    return bits < 128;
   }
 }
 

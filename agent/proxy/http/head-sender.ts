@@ -57,7 +57,7 @@ export class HeadSender {
     trace?: RequestTrace,
   ): number {
     const tail = this.#requestTail(head, identityFields, plan.request);
-    trace?.propagate(head, plan, tail, this);
+    trace?.propagate(head, plan, tail, this.#hasMadeId ? this.#requestIds.lastBytes : undefined);
     if (head.find(SCHEME_NAME) >= 0 && !takesScheme(plan)) head.drop(SCHEME_NAME);
     if (tail.isFull) return -1;
     const rewrite = plan.rewrite === undefined ? undefined : rewriteOf(plan.rewrite, plan, head);

@@ -14,12 +14,12 @@ export interface RequestTracer {
 export interface RequestTrace {
   /** Hexadecimal. Absent: the request is not sampled. */
   readonly traceId?: string;
-  /** Writes the trace headers for the next hop. Call it within the event that began the trace. */
+  /** Writes the trace headers for the next hop. Call it within the event that began the trace. `madeId`: the x-request-id, if this agent made it. */
   propagate(
     head: RequestHead,
     plan: ForwardPlan,
     tail: FieldTail,
-    sender: { readonly madeId: string | undefined },
+    madeId: Uint8Array | undefined,
   ): void;
   /** Bytes of the response are about to be written. */
   responding(): void;

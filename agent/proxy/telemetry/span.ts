@@ -9,6 +9,7 @@ import type { FieldTail } from "../http/field-tail.ts";
 import type { RequestTrace, TracedRequest } from "../http/request-trace.ts";
 import type { ForwardPlan } from "../http/traffic-plan.ts";
 import { FAILURES } from "../upstream/failure.ts";
+import type { Target } from "../upstream/http-upstream.ts";
 import type { OtlpQueue } from "./otlp-queue.ts";
 
 /** Fields of opentelemetry.proto.trace.v1.Span. */
@@ -26,6 +27,9 @@ const STATUS = 15;
 const KINDS = { server: 2, client: 3 } as const;
 const ERROR = 2;
 const TRACE_STATE_CHARS_MAX = 512;
+/** For one endpoint. */
+const SHARED_MAX = 8;
+const OTHER = "_OTHER";
 const METHODS = new Set("GET HEAD POST PUT DELETE CONNECT OPTIONS TRACE PATCH QUERY".split(" "));
 /** UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE, DATA_LOSS. */
 const GRPC_SERVER_ERRORS = ["2", "4", "12", "13", "14", "15"];
@@ -38,6 +42,17 @@ export interface SpanSource {
   readonly fixed: Uint8Array;
   /** Names of the custom tags, which replace our attributes of those names. Undefined: there are none. */
   readonly custom: ReadonlySet<string> | undefined;
+  readonly shared: WeakMap<Target, readonly Shared[]>;
+}
+
+/** Encoded fields of the spans of requests that agree in all other properties here. */
+interface Shared {
+  readonly method: string;
+  readonly scheme: string;
+  readonly status: number;
+  readonly flags: string;
+  readonly identity: string | undefined;
+  readonly fields: Uint8Array;
 }
 
 export interface SpanDeps extends Pick<RequestTrace, "propagate"> {
@@ -51,6 +66,7 @@ export class Span implements RequestTrace {
   readonly #writer = new OtlpWriter();
   #source: SpanSource;
   #method = "";
+  #scheme = "";
   #startMs = 0;
   #respondedMs = 0;
 
@@ -72,15 +88,13 @@ export class Span implements RequestTrace {
     if (state && state.length <= TRACE_STATE_CHARS_MAX) writer.text(TRACE_STATE, state);
     writer.number(KIND, KINDS[source.rule.side]);
     const { method } = head;
-    this.#method = METHODS.has(method) ? method : "HTTP";
-    this.#tag("http.request.method", this.#method === method ? method : "_OTHER");
+    this.#method = METHODS.has(method) ? method : OTHER;
+    this.#scheme = head.scheme;
     // The query is left out, because it may hold tokens.
     this.#tagBytes("url.path", head.bytes, head.pathStart, head.pathEnd);
-    this.#tag("url.scheme", head.scheme);
     this.#tagBytes("http.host", head.bytes, head.hostStart, head.hostEnd);
     this.#tagHeader("user_agent.original", head, "user-agent");
     this.#tagHeader("guid:x-request-id", head, "x-request-id");
-    writer.append(source.fixed);
     for (const { name, header, value } of source.rule.tags) {
       if (header === undefined) continue;
       const field = head.find(header);
@@ -98,10 +112,10 @@ export class Span implements RequestTrace {
     head: RequestHead,
     plan: ForwardPlan,
     tail: FieldTail,
-    sender: { readonly madeId: string | undefined },
+    madeId: Uint8Array | undefined,
   ): void {
-    this.#deps.propagate(head, plan, tail, sender);
-    this.#tag("guid:x-request-id", sender.madeId);
+    this.#deps.propagate(head, plan, tail, madeId);
+    if (madeId !== undefined) this.#tagBytes("guid:x-request-id", madeId, 0, madeId.length);
   }
 
   responding(): void {
@@ -110,25 +124,18 @@ export class Span implements RequestTrace {
 
   end(request: TracedRequest, downstream: Stream): void {
     const writer = this.#writer;
-    const { status, flags, plan, tries, grpc } = request;
+    const { tries, grpc } = request;
     const { rule, queue } = this.#source;
     // A response ends before its last write: the caller may end its own span before this thread runs again.
     const isWhole = this.#respondedMs > 0 && !isCut(request);
     const endMs = isWhole ? this.#respondedMs : this.#deps.preciseWallMs();
     writer.time(START, this.#startMs);
     writer.time(END, Math.max(endMs, this.#startMs));
-    const cluster = plan?.cluster?.view;
-    const host = cluster?.service?.host;
-    writer.text(NAME, host === undefined ? this.#method : `${this.#method} ${host}`);
-    if (status > 0) this.#tag("http.response.status_code", status);
+    this.#appendShared(request, downstream.mesh?.identity);
     if (grpc.label) this.#tag("rpc.grpc.status_code", Number(grpc.label));
     if (tries.attempts > 1) this.#tag("http.request.resend_count", tries.attempts - 1);
     this.#tag("client.address", downstream.peerAddress);
-    this.#tag("ironmesh.peer_identity", downstream.mesh?.identity);
     this.#tag("ironmesh.decision_id", request.decision);
-    this.#tag("upstream_cluster", cluster?.name);
-    this.#tag("upstream_address", request.target?.endpoint.id);
-    this.#tag("response_flags", flags);
     const error = errorOf(request, rule.side);
     if (error !== undefined) {
       this.#tag("error.type", error);
@@ -139,6 +146,41 @@ export class Span implements RequestTrace {
     }
     queue.add(writer.written);
     this.#deps.release(this);
+  }
+
+  /** Two thirds of a span are the same for many requests to one endpoint. They are encoded once. */
+  #appendShared(request: TracedRequest, identity: string | undefined): void {
+    const { target, status, flags } = request;
+    const { shared } = this.#source;
+    const method = this.#method;
+    const scheme = this.#scheme;
+    const known = (target && shared.get(target)) ?? [];
+    for (const one of known) {
+      const isAlike = one.status === status && one.flags === flags && one.identity === identity;
+      if (!isAlike || one.method !== method || one.scheme !== scheme) continue;
+      this.#writer.append(one.fields);
+      return;
+    }
+    const start = this.#writer.length;
+    this.#writeShared(request, identity);
+    if (target === undefined || known.length >= SHARED_MAX) return;
+    const fields = this.#writer.written.slice(start);
+    shared.set(target, [...known, { method, scheme, status, flags, identity, fields }]);
+  }
+
+  #writeShared({ plan, target, status, flags }: TracedRequest, identity: string | undefined): void {
+    const cluster = plan?.cluster?.view;
+    const host = cluster?.service?.host;
+    const verb = this.#method === OTHER ? "HTTP" : this.#method;
+    this.#writer.text(NAME, host === undefined ? verb : `${verb} ${host}`);
+    this.#writer.append(this.#source.fixed);
+    this.#tag("http.request.method", this.#method);
+    this.#tag("url.scheme", this.#scheme);
+    if (status > 0) this.#tag("http.response.status_code", status);
+    this.#tag("ironmesh.peer_identity", identity);
+    this.#tag("upstream_cluster", cluster?.name);
+    this.#tag("upstream_address", target?.endpoint.id);
+    this.#tag("response_flags", flags);
   }
 
   #tag(key: string, value: string | number | undefined): void {

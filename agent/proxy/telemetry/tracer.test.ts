@@ -11,6 +11,12 @@ const TRACE = "0af7651916cd43dd8448eb211c80319c";
 const PARENT = "b7ad6b7169203331";
 const parent = (flags: string, version = "00") =>
   `traceparent: ${version}-${TRACE}-${PARENT}-${flags}`;
+const routes = (list: string): string => `---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: { name: server }
+spec: { hosts: [server], http: [${list}] }
+`;
 
 test("an app's sampled trace is continued at 0 %, through one span of each agent", () => {
   const mesh = new TracedMesh(sampling(0));
@@ -133,14 +139,9 @@ test("a workload that reports no spans passes the context on, so no span is an o
 });
 
 test("a route that removes traceparent wins", () => {
-  const route = `---
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: { name: otel }
-spec:
-  hosts: [server]
-  http: [{ route: [{ destination: { host: server } }], headers: { request: { remove: [traceparent] } } }]
-`;
+  const route = routes(
+    "{ route: [{ destination: { host: server } }], headers: { request: { remove: [traceparent] } } }",
+  );
   expect(traceLines(new TracedMesh(sampling(0) + route).ask([parent("01")]))).toEqual([]);
 });
 
@@ -163,6 +164,46 @@ test("custom tags replace ours, and a peer's bytes become short, valid text", ()
   expect(client?.attributes).toHaveLength(Object.keys(client?.tags ?? {}).length);
   expect(JSON.stringify(client)).not.toMatch(/absent|istio\./);
   expect(client?.resource).toMatchObject({ team: "a,b+c", "service.name": "client.default" });
+});
+
+test("spans of one endpoint each have their own status", () => {
+  const mesh = new TracedMesh(sampling(100));
+  for (const status of [200, 201, 200]) {
+    mesh.appAnswers = `HTTP/1.1 ${status} X\r\ncontent-length: 0\r\n\r\n`;
+    mesh.ask();
+    expect(mesh.take().server?.tags["http.response.status_code"]).toBe(status);
+  }
+});
+
+test("a gRPC status is the client's error, and the server's only if it blames the server", () => {
+  const mesh = new TracedMesh(sampling(100));
+  const errors = [0, 5, 13].map((status) => {
+    mesh.appAnswers = `HTTP/1.1 200 OK\r\ngrpc-status: ${status}\r\ncontent-length: 0\r\n\r\n`;
+    mesh.ask(["content-type: application/grpc"]);
+    const { client, server } = mesh.take();
+    return `${client?.tags["rpc.grpc.status_code"]} ${client?.status?.code} ${server?.status?.code}`;
+  });
+  expect(errors).toEqual(["0 undefined undefined", "5 2 undefined", "13 2 2"]);
+});
+
+test("the tries of a request share one span, and a held request's span includes its wait", () => {
+  const to = "route: [{ destination: { host: server } }]";
+  const fault =
+    "delay: { fixedDelay: 0.2s, percent: 100 }, abort: { httpStatus: 418, percentage: { value: 100 } }";
+  const held = `{ match: [{ uri: { exact: /held } }], fault: { ${fault} }, ${to} }`;
+  const mesh = new TracedMesh(
+    sampling(100) + routes(`${held}, { retries: { attempts: 2, retryOn: 5xx }, ${to} }`),
+  );
+  mesh.ask([], { target: "/held" });
+  const [{ startTimeUnixNano = 0, endTimeUnixNano = 0 } = {}, ...others] = mesh.spans.splice(0);
+  expect(Number(BigInt(endTimeUnixNano) - BigInt(startTimeUnixNano)) / 1e6).toBeWithin(200, 300);
+  expect(others).toEqual([]);
+  mesh.appAnswers = "HTTP/1.1 500 X\r\ncontent-length: 0\r\n\r\n";
+  mesh.ask();
+  const parents = mesh.spans.flatMap(({ parentSpanId }) => parentSpanId ?? []);
+  const { client } = mesh.take();
+  expect(parents).toEqual(Array(3).fill(client?.spanId));
+  expect(client?.tags["http.request.resend_count"]).toBe(2);
 });
 
 test("a refusal is the client's error and names its decision; a broken body is an error of both", () => {

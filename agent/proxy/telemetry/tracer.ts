@@ -91,11 +91,12 @@ export class Tracer implements RequestTracer {
     const detected = rule.readsEnvironment ? variable("OTEL_RESOURCE_ATTRIBUTES") : undefined;
     const resource = { ...attributesIn(detected), ...resourceOf(client) };
     const custom = new Set(rule.tags.map(({ name }) => name));
-    const source = {
+    const source: Source = {
       rule,
       queue: exporter.queue({ collector: rule.collector, signal: "traces", client, resource }),
       fixed: fixedAttributes(rule, client, variable),
       custom: custom.size === 0 ? undefined : custom,
+      shared: new WeakMap(),
       formats: rule.formats.reduce((bits, format) => bits | FORMATS[format], 0),
     };
     this.#sources.set(rule, source);
