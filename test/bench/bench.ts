@@ -28,6 +28,7 @@ import { scaleCase } from "./scale-case.ts";
 import { holdAlone } from "./sole.ts";
 import { steadyCase } from "./steady-cases.ts";
 import { type Row, resultTable } from "./table.ts";
+import { tracesCase } from "./traces-case.ts";
 
 const { values } = parseArgs({
   options: {
@@ -66,6 +67,8 @@ const CASES: { readonly [name: string]: Case } = {
   arrivals: (mesh) => arrivalCase(mesh, pace),
   change: () => changeCase(pace.rounds),
   refused: () => refusedCase(pace.rounds),
+  // Only with `--old`.
+  traces: (mesh, _, old) => tracesCase(mesh, pace, old),
   // Last, since it adds the most.
   scale: (mesh) => scaleCase(mesh, pace),
 };

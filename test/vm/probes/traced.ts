@@ -9,7 +9,7 @@ const beside = (name: string): string => new URL(name, import.meta.url).pathname
 const FETCH_MAX_MS = 300_000;
 
 /** For any Python from 3.11 on, whichever this host has. */
-function packages(): Promise<string> {
+export function openTelemetryPackages(): Promise<string> {
   const list = beside("traced-packages.txt");
   const any = ["--platform=any", "--implementation=py", "--python-version=3.11"];
   const checked = ["--only-binary=:all:", "--no-deps", "--require-hashes"];
@@ -26,7 +26,7 @@ export const TRACED: Program = {
   name: "traced",
   packages: ["python3"],
   files: async () => ({
-    "/opt/traced/packages": await packages(),
+    "/opt/traced/packages": await openTelemetryPackages(),
     "/opt/traced/app.py": beside("traced.py"),
   }),
   services: ["traced"],
