@@ -138,3 +138,14 @@ fullTierTest()(
   },
   60_000,
 );
+
+fullTierTest()("a syslog port that refuses datagrams is reported, and ends nothing", async () => {
+  const deps = { clock: systemClock(), timers: systemTimers(), onLevel() {} };
+  const logs = new AgentLogs({ logLevel: "error", logDir: directory }, deps);
+  const to = { is: "syslog", address: `udp://127.0.0.1:${await freePort()}`, facility: 1 } as const;
+  const trouble = await eventually("the refusal", () => {
+    logs.writeAccess("a\nb\n", 0, to);
+    return logs.troubles[0];
+  });
+  expect(trouble.found).toContain("ECONNREFUSED");
+});

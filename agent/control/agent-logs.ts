@@ -1,7 +1,9 @@
 // Everything that the main thread writes: the agent's own log, and the data threads' access lines. No write blocks this thread.
+
 import type { Trouble } from "../api/admin.ts";
+import { Budgets } from "../base/budgets.ts";
 import type { Clock, Timer, Timers } from "../base/clock.ts";
-import { LineLog, type LineWriter, type LogLevel } from "../base/log.ts";
+import { LineLog, type LineWriter, type LogFields, type LogLevel } from "../base/log.ts";
 import { LineQueue } from "../observe/line-queue.ts";
 import type { TableView } from "../observe/prometheus.ts";
 import { GrownTable } from "../observe/series-growth.ts";
@@ -25,6 +27,8 @@ const GATHER_MS = 100;
 /** A destination is closed after one to two of these without a line. */
 const IDLE_MS = 300_000;
 const FLUSH_WITHIN_MS = 1_000;
+/** Of one destination. A dead UDP port, or a reader that is a little too slow, fails and recovers every second. */
+const WARNINGS = { burst: 6, regainMs: 30_000 };
 const STDOUT: LogDestination = { is: "stdout" };
 
 interface Sink {
@@ -113,14 +117,18 @@ export class AgentLogs {
   }
 
   #queue(output: string, writer: LineWriter, gatherMs: number): LineQueue {
+    const budget = new Budgets(WARNINGS, this.#deps.clock);
+    const warn = (message: string, fields: LogFields): void => {
+      if (budget.take(output) === 0) this.log.warn(message, { output, ...fields });
+    };
     return new LineQueue(
       { charsMax: QUEUE_CHARS_MAX, gatherMs },
       {
         writer,
         timers: this.#deps.timers,
         onDropped: (lines) => this.#count(output, lines),
-        onFailing: (reason) => this.log.warn("cannot write a log", { output, reason }),
-        onRecovered: (lost) => this.log.warn("writing a log again", { output, lost }),
+        onFailing: (reason) => warn("cannot write a log", { reason }),
+        onRecovered: (lost) => warn("writing a log again", { lost }),
       },
     );
   }

@@ -4,7 +4,7 @@ import { compileDocuments, DocumentMesh } from "../../test/support/document-mesh
 import { bytesOfLatin1 } from "../../test/support/naive-http1.ts";
 import { answerEach, OK } from "../../test/support/one-hop.ts";
 import { serve } from "../../test/support/outside-service.ts";
-import { telemetryDocument } from "../../test/support/traced-mesh.ts";
+import { sampling, TracedMesh, telemetryDocument } from "../../test/support/traced-mesh.ts";
 import { compileCallFilter } from "../api/call-filter.ts";
 import { readResources } from "../api/read-yaml.ts";
 import { WATCH_LEASE_MS, type Watch } from "../api/watches.ts";
@@ -252,4 +252,12 @@ test("the debug log names the endpoint and the reason of a failed attempt, and n
   expect(lines[0]).toMatch(/^inbound connection accepted.*sa\/client/);
   expect(lines.join("\n")).toMatch(/^attempt failed.*10.0.0.2:8080.*ECONNREFUSED/m);
   expect(lines.join()).not.toContain("secret");
+});
+
+test("the record of a sampled request has the id of its trace", () => {
+  const mesh = new TracedMesh(sampling(100));
+  mesh.client.plane.deps.accessLog.mode = "on";
+  mesh.ask();
+  const ids = mesh.client.records().map((record) => record["trace_id"]);
+  expect(ids).toEqual([mesh.take().client?.traceId ?? "no span"]);
 });
