@@ -287,6 +287,10 @@ export class Agent {
       ],
       status: () => this.#status(),
       isReady: () => this.#isReady,
+      encode: async (...all) =>
+        (await import("./protocol/otlp/metric-items.ts")).metricItems(...all),
+      send: (collector, [item, points]) =>
+        this.#threads.exportMetric({ type: "metric", collector, item, points }),
     });
     this.#windows = new Windows(options, {
       metrics: this.#metrics,
@@ -547,6 +551,7 @@ export class Agent {
   #tellThreads(snapshot: Snapshot): void {
     this.#pool.useSnapshot(snapshot);
     this.#names.follow(snapshot);
+    void this.#metrics.follow(snapshot);
     this.#issuerKeys.follow(snapshot);
     this.#threads.setSnapshot(this.#taken.begin(snapshot));
   }

@@ -108,6 +108,9 @@ const extensionProvider = fields(
       .describe(
         "An authority that is asked by a request like the client's: 200 allows, 5xx is a failure, any other answer is what the client gets.",
       ),
+    prometheus: fields({})
+      .optional()
+      .describe("The metrics port. The provider `prometheus` is built in."),
     opentelemetry: openTelemetryProvider.optional().describe("A collector that receives OTLP."),
     ...logProviders,
   },
@@ -118,7 +121,6 @@ const extensionProvider = fields(
       skywalking: BY_OTLP,
       stackdriver: BY_OTLP,
       lightstep: BY_OTLP,
-      prometheus: "",
       envoyHttpAls: "write `envoyOtelAls`",
       envoyTcpAls: "write `envoyOtelAls`",
     },
@@ -181,21 +183,24 @@ export const meshConfigSpec = fields(
       .describe(
         "Outside authorities for AuthorizationPolicies of action CUSTOM, and receivers of telemetry.",
       ),
-    defaultProviders: fields(
-      {
-        tracing: list(nonEmpty)
-          .max(1, { error: "must name one provider: let its collector forward to the others" })
-          .optional()
-          .describe("An `opentelemetry` provider. With it, all workloads are traced."),
-        accessLogging: list(nonEmpty)
-          .max(8)
-          .optional()
-          .describe(
-            "Providers of access logs, or `envoy` for standard output. With them, all workloads are logged.",
-          ),
-      },
-      { notYet: { metrics: "" } },
-    )
+    defaultProviders: fields({
+      metrics: list(nonEmpty)
+        .max(4)
+        .optional()
+        .describe(
+          "Providers of metrics. Default: `prometheus`. An empty list exports no traffic metrics.",
+        ),
+      tracing: list(nonEmpty)
+        .max(1, { error: "must name one provider: let its collector forward to the others" })
+        .optional()
+        .describe("An `opentelemetry` provider. With it, all workloads are traced."),
+      accessLogging: list(nonEmpty)
+        .max(8)
+        .optional()
+        .describe(
+          "Providers of access logs, or `envoy` for standard output. With them, all workloads are logged.",
+        ),
+    })
       .optional()
       .describe("Providers for workloads whose Telemetry resources name none."),
     ...meshLogFields,

@@ -5,6 +5,7 @@ import * as z from "zod";
 import { compileCallFilter } from "./call-filter.ts";
 import { headerName } from "./otlp-provider.ts";
 import { across, fields, labels, list, nonEmpty, percentValue } from "./schema-parts.ts";
+import { metricsEntry } from "./telemetry-metrics.ts";
 
 const TAGS_MAX = 32;
 const CREDENTIALS = ["authorization", "proxy-authorization", "cookie"];
@@ -130,6 +131,10 @@ export const telemetrySpec = fields(
     })
       .optional()
       .describe("Workloads of this namespace that it applies to. Default: all."),
+    metrics: list(metricsEntry(providerRefs.max(4), workloadMode))
+      .max(16)
+      .optional()
+      .describe("Where traffic metrics go, and which of them. See docs/metrics.md."),
     tracing: list(tracing)
       .max(16)
       .optional()
@@ -141,7 +146,7 @@ export const telemetrySpec = fields(
       .optional()
       .describe("Access logs. Of several entries for one provider, the last one holds."),
   },
-  { notYet: { targetRef: BY_SELECTOR, targetRefs: BY_SELECTOR, metrics: "" } },
+  { notYet: { targetRef: BY_SELECTOR, targetRefs: BY_SELECTOR } },
 );
 export type TelemetrySpec = z.infer<typeof telemetrySpec>;
 export type TracingSpec = z.infer<typeof tracing>;

@@ -32,6 +32,7 @@ import type {
   ThreadFault,
   ThreadKeys,
   ThreadNamesConfig,
+  ToThread,
 } from "./thread-messages.ts";
 
 /** Index of the thread that looks host names up, and sends heartbeats. */
@@ -318,6 +319,9 @@ export class DataThreads {
   setSnapshot(snapshot: Snapshot): void {
     this.#snapshot = snapshot;
     for (const thread of this.#threads) thread.feed.offer(snapshot);
+  }
+  exportMetric(message: Extract<ToThread, { type: "metric" }>): void {
+    this.#threads.find(({ config }) => config.index === FIRST)?.handle.send(message);
   }
   /** One thread looks names up for all. */
   lookUp(names: readonly string[], dropped: readonly string[]): void {

@@ -1,10 +1,15 @@
 import { expect, test } from "bun:test";
+import { compileDocuments } from "../../test/support/document-mesh.ts";
+import { providerDocuments, telemetryDocument } from "../../test/support/traced-mesh.ts";
 import { VirtualClock } from "../../test/support/virtual-clock.ts";
 import type { AgentStatus } from "../api/admin.ts";
+import { readResources } from "../api/read-yaml.ts";
+import { SeededRandom } from "../base/clock.ts";
 import { SILENT_LOG } from "../base/log.ts";
 import { EdgeSummary } from "../observe/edges.ts";
 import { RequestFamily, type Traffic, UNKNOWN_PARTY } from "../observe/request-metrics.ts";
 import { type SeriesAnnouncement, SeriesTable } from "../observe/series.ts";
+import { metricItems } from "../protocol/otlp/metric-items.ts";
 import { MetricsExport } from "./metrics-export.ts";
 
 const STATUS = {
@@ -15,12 +20,17 @@ const STATUS = {
 function agent(cells = 8_192) {
   const series: SeriesAnnouncement[] = [];
   const warnings: string[] = [];
+  const sent: { text: string; points: number }[] = [];
   const clock = new VirtualClock();
   const metrics = new MetricsExport(
     { stateDir: "", metricsScrapers: [], outputCerts: undefined, connectionsMax: 1 },
     {
       ...{ clock, timers: clock },
       log: { ...SILENT_LOG, warn: (message) => void warnings.push(message) },
+      random: new SeededRandom(1),
+      encode: (...all) => Promise.resolve(metricItems(...all)),
+      send: (_collector, [item, points]) =>
+        void sent.push({ text: new TextDecoder().decode(item), points }),
       control: () => undefined,
       series: () => tables,
       status: () => STATUS as unknown as AgentStatus,
@@ -46,7 +56,19 @@ function agent(cells = 8_192) {
     }).record(status, "-", 250, 1, 1);
   const scrape = async (inSeconds = false) =>
     (await Array.fromAsync(metrics.scrape(inSeconds))).join("");
-  return { metrics, table, tables, warnings, call, scrape };
+  /** Returns the warnings of the compiler. The agent's one workload is default/client. */
+  const declare = async (documents: string) => {
+    const { client, problems } = compileDocuments(providerDocuments() + documents);
+    await metrics.follow(client);
+    return problems.map(({ reason }) => reason);
+  };
+  const pass = async (ms: number) => {
+    for (let i = 0; i < ms; i += 100) {
+      clock.pass(100);
+      await new Promise((resolve) => setImmediate(resolve));
+    }
+  };
+  return { declare, pass, sent, metrics, table, tables, warnings, call, scrape };
 }
 
 /** Of the lines of one metric that contain all parts. */
@@ -91,4 +113,79 @@ test("in seconds, a duration has the same counts under scaled bounds", async () 
   expect(sumOf(text, "istio_request_duration_seconds_bucket", 'le="0.25"')).toBe(1);
   expect(sumOf(text, "istio_request_duration_seconds_sum")).toBe(0.25);
   expect(text).not.toContain("milliseconds");
+});
+
+const forMesh = (metrics: string) =>
+  telemetryDocument("istio-system/mesh", `metrics: [${metrics}]`);
+const forClient = (metrics: string) =>
+  telemetryDocument(
+    "default/one",
+    `selector: { matchLabels: { app: client } }, metrics: [${metrics}]`,
+  );
+
+test("a removed tag adds series up, only for the selected workload and side, and the graph still sees every caller", async () => {
+  const { declare, call, scrape, tables } = agent();
+  for (const to of ["client", "neighbour"]) for (const from of ["x", "y"]) call(from, to);
+  call("client", "web", 200, "source");
+  const tags = `source_workload: { operation: REMOVE }, env: { value: "'prod'" }`;
+  expect(
+    await declare(
+      forClient(`{ overrides: [{ match: { mode: SERVER }, tagOverrides: { ${tags} } }] }`),
+    ),
+  ).toEqual([]);
+  const lines = (await scrape())
+    .split("\n")
+    .filter((line) => line.startsWith("istio_requests_total"));
+  expect(lines).toHaveLength(4);
+  expect(lines.filter((line) => !line.includes("source_workload="))).toEqual([
+    expect.stringMatching(/destination_workload="client".*env="prod"\} 2$/),
+  ]);
+  expect(new EdgeSummary().take(tables).edges).toHaveLength(5);
+});
+
+test("a workload enables one metric that the mesh has disabled, and all counts return without the Telemetry", async () => {
+  const { declare, call, scrape } = agent();
+  call("x", "client");
+  call("x", "neighbour");
+  await declare(
+    forMesh("{ providers: [{ name: prometheus }], overrides: [{ disabled: true }] }") +
+      forClient("{ overrides: [{ match: { metric: REQUEST_COUNT }, disabled: false }] }"),
+  );
+  const text = await scrape();
+  expect(text.match(/^istio_req\w+/gm)).toEqual(["istio_requests_total"]);
+  expect(text).toContain("ironmesh_agent_ready 1");
+  await declare("");
+  expect(sumOf(await scrape(), "istio_request_bytes_count")).toBe(2);
+});
+
+test("a collector gets every series of its workloads in bounded items, and nothing after a stop", async () => {
+  const { metrics, declare, call, scrape, pass, sent } = agent(65_536);
+  for (let i = 0; i < 200; i++) call(`caller-${i}`, "client");
+  call("x", "neighbour");
+  await declare(forClient("{ providers: [{ name: otel }], reportingInterval: 2s }"));
+  expect(sumOf(await scrape(), "istio_requests_total")).toBe(1);
+  const points = () => sent.reduce((sum, one) => sum + one.points, 0);
+  for (let i = 0; i < 100 && points() < 800; i++) await pass(100);
+  expect(points()).toBe(800);
+  expect(sent.length).toBeGreaterThan(4);
+  expect(sent.filter(({ text }) => /neighbour|ironmesh_agent/.test(text))).toEqual([]);
+  metrics.stop();
+  await pass(5_000);
+  expect(points()).toBe(800);
+});
+
+test("a Telemetry cannot forge a measured label, set a reserved one, or use an expression", () => {
+  const refusals = {
+    [`destination_workload: { value: "'bank'" }`]: "is measured by the agent",
+    [`le: { value: "'1'" }`]: "is reserved",
+    [`my-tag: { value: "'1'" }`]: "must be a label name",
+    "host: { value: request.host }": "other expressions are not supported yet",
+    [`host: { value: "'a' + 'b'" }`]: "other expressions are not supported yet",
+  };
+  for (const [tag, reason] of Object.entries(refusals))
+    expect(
+      JSON.stringify(
+        readResources(forMesh(`{ overrides: [{ tagOverrides: { ${tag} } }] }`), "t.yaml"),
+      ),
+    ).toContain(reason);
 });

@@ -1,12 +1,15 @@
 // How an agent's metrics leave the host. Each way loads its code at its first use, so an agent that is not scraped pays nothing.
 import type { AgentStatus, Trouble } from "../api/admin.ts";
-import type { Clock, Timers } from "../base/clock.ts";
+import type { Clock, Random, Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import type { AgentFacts } from "../observe/agent-metrics.ts";
-import { prometheusPieces, type TableView } from "../observe/prometheus.ts";
+import { MetricRules } from "../observe/metric-rules.ts";
+import { type Family, prometheusPieces, type TableView } from "../observe/prometheus.ts";
 import { isOverflow, type SeriesAnnouncement } from "../observe/series.ts";
+import type { Snapshot } from "../policy/snapshot.ts";
 import type { AgentOptions } from "./agent-options.ts";
 import type { Control } from "./control.ts";
+import type { MetricItem, MetricsPusher, MetricsPusherDeps } from "./metrics-pusher.ts";
 import type { MetricsTls } from "./metrics-tls.ts";
 import type { OutputCerts } from "./output-certs.ts";
 import type { ThreadKeys } from "./thread-messages.ts";
@@ -16,7 +19,13 @@ type MetricsConfig = Pick<
   "stateDir" | "metricsScrapers" | "outputCerts" | "connectionsMax"
 >;
 
-export interface MetricsExportDeps {
+export interface MetricsExportDeps extends Pick<MetricsPusherDeps, "send"> {
+  /** As OTLP. The times are of the wall clock. */
+  encode(
+    families: readonly Family[],
+    times: { startMs: number; nowMs: number },
+  ): Promise<Iterator<MetricItem>>;
+  readonly random: Random;
   control(): Control | undefined;
   series(): readonly TableView[];
   status(): AgentStatus;
@@ -34,6 +43,8 @@ const OVERFLOW: Trouble = {
 export class MetricsExport {
   readonly #config: MetricsConfig;
   readonly #deps: MetricsExportDeps;
+  readonly #rules = new MetricRules();
+  #pusher: MetricsPusher | undefined;
   #keys: ThreadKeys | undefined;
   #tls: MetricsTls | undefined;
   #outputCerts: OutputCerts | undefined;
@@ -47,12 +58,36 @@ export class MetricsExport {
 
   /** Prometheus text. The values are read at the first piece. */
   async *scrape(wantsSeconds: boolean): AsyncGenerator<string> {
-    const { inSeconds, stateFamilies, threadFamilies } = await import(
-      "../observe/agent-metrics.ts"
-    );
-    const facts = this.#facts();
-    const families = [...threadFamilies(facts.tables), ...stateFamilies(facts)];
+    const { inSeconds } = await import("../observe/agent-metrics.ts");
+    const families = await this.#families(undefined);
     yield* prometheusPieces(wantsSeconds ? families.map(inSeconds) : families);
+  }
+
+  /** `collector`: its name, or undefined for a scrape. */
+  async #families(collector: string | undefined): Promise<Family[]> {
+    const { stateFamilies, threadFamilies } = await import("../observe/agent-metrics.ts");
+    const facts = this.#facts();
+    return [
+      ...threadFamilies(facts.tables, this.#rules.relabelFor(collector)),
+      ...(this.#rules.getsAgentMetrics(collector) ? stateFamilies(facts) : []),
+    ];
+  }
+
+  follow(snapshot: Snapshot): Promise<void> {
+    this.#rules.follow(snapshot);
+    return this.#followTargets();
+  }
+
+  async #followTargets(): Promise<void> {
+    if (this.#pusher === undefined && this.#rules.targets.length > 0) {
+      const { MetricsPusher } = await import("./metrics-pusher.ts");
+      const { PROCESS_START_MS: startMs } = await import("../observe/process-metrics.ts");
+      const deps = this.#deps;
+      const items = async (collector: string) =>
+        deps.encode(await this.#families(collector), { startMs, nowMs: deps.clock.wallMs() });
+      this.#pusher ??= new MetricsPusher({ ...deps, items });
+    }
+    this.#pusher?.follow(this.#isStopped ? [] : this.#rules.targets);
   }
 
   #facts(): AgentFacts {
@@ -111,12 +146,14 @@ export class MetricsExport {
   /** The agent ends, or a successor takes over its files. */
   stop(): void {
     this.#isStopped = true;
+    this.#pusher?.follow([]);
     this.#tls?.stop();
     this.#outputCerts?.stop();
   }
 
   resume(): void {
     this.#isStopped = false;
+    void this.#followTargets();
     void this.#followKeys();
   }
 }

@@ -15,7 +15,7 @@ import type { KeptDescriptor } from "../os/notify.ts";
 import type { RedirectedCall } from "../os/redirected-calls.ts";
 import type { ContainerNames } from "../policy/container-networks.ts";
 import type { SnapshotPiece } from "../policy/snapshot-pieces.ts";
-import type { LogDestination } from "../policy/telemetry.ts";
+import type { Collector, LogDestination } from "../policy/telemetry.ts";
 import type { ToldKeys } from "../policy/tokens/issuer-keys.ts";
 import type { NameNews, ToldName } from "../policy/told-names.ts";
 import type { HttpOptions } from "./agent-options.ts";
@@ -140,6 +140,13 @@ export type ToThread =
   | { readonly type: "debug"; readonly isOn: boolean }
   /** Answered by `watch`. */
   | { readonly type: "watch"; readonly turn: number; readonly watch: Watch }
+  /** To the first thread alone: an encoded OTLP Metric with that many data points. */
+  | {
+      readonly type: "metric";
+      readonly collector: Collector;
+      readonly item: Uint8Array;
+      readonly points: number;
+    }
   /** Some host went down or came back; the slots say which. */
   | { readonly type: "hosts" }
   /** Another thread let a caller in beyond the limit: silent connections are dropped to make up for it. */

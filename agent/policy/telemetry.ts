@@ -4,6 +4,8 @@ import type { LogFormat } from "../api/access-format.ts";
 /** Each field is absent unless a resource asks for it. */
 export interface Telemetry {
   readonly accessLogs?: { readonly [side in Side]: readonly AccessRule[] } | undefined;
+  /** Absent: the metrics port shows all series unchanged. */
+  readonly metrics?: readonly MetricsProvider[] | undefined;
   readonly tracing?: { readonly [side in Side]?: Tracing | undefined } | undefined;
 }
 
@@ -21,6 +23,22 @@ export interface Collector {
   readonly path?: string | undefined;
   readonly headers: readonly (readonly [name: string, value: string])[];
   readonly timeoutMs: number;
+}
+
+export interface MetricsProvider {
+  /** Absent: the metrics port. */
+  readonly export?: { readonly collector: Collector; readonly intervalMs: number } | undefined;
+  /** In order: a later one wins. */
+  readonly overrides: readonly MetricsOverride[];
+}
+
+export interface MetricsOverride {
+  /** The metric's name, and the value of the label `reporter`. Absent: any. */
+  readonly metric?: string | undefined;
+  readonly reporter?: "source" | "destination" | undefined;
+  readonly isDisabled?: boolean | undefined;
+  /** An empty value removes the label. */
+  readonly tags: readonly (readonly [name: string, value: string])[];
 }
 
 export interface Tracing {

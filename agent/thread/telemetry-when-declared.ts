@@ -1,4 +1,5 @@
 // Loads a data thread's OTLP exporter and tracer when a snapshot first asks for them. Until then they cost neither code nor timers.
+import type { ToThread } from "../control/thread-messages.ts";
 import type { OpenLogExport } from "../observe/access-outputs.ts";
 import type { Loop } from "../os/loop.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
@@ -44,6 +45,24 @@ export class TelemetryWhenDeclared {
       preciseWallMs: () => this.#loop.preciseWallMs(),
       variable: (name) => (Object.hasOwn(process.env, name) ? process.env[name] : undefined),
     });
+  }
+
+  /** The metrics of a host are one OTLP resource, and are sent under the identity of programs of no workload. */
+  async exportMetric({
+    collector,
+    item,
+    points,
+  }: Extract<ToThread, { type: "metric" }>): Promise<void> {
+    const exporter = await this.exporter();
+    const client = this.#plane.view?.client(undefined);
+    if (client === undefined) return; // a thread that has just been replaced; the next export has these counts too
+    const host = client.mesh.snapshot.host.name;
+    const resource = {
+      "service.name": "ironmesh-agent",
+      "service.instance.id": host,
+      "host.name": host,
+    };
+    exporter.queue({ collector, signal: "metrics", client, resource }).add(item, points);
   }
 
   /** For a thread that drains. True: its last connection has ended, and its last exports are sent or counted as lost. */

@@ -325,6 +325,9 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
       case "shed":
         plane.shed();
         return;
+      case "metric":
+        telemetry.exportMetric(message).catch(bug);
+        return;
       case "look_up":
         lookups.follow(message.names, message.dropped);
         return;

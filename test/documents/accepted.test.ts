@@ -1,5 +1,7 @@
 // `meshctl validate` accepts what people write for Istio, unless Istio or Kubernetes refuses it too. Agents can compile all that it accepts.
 import { expect, test } from "bun:test";
+import { parse } from "yaml";
+import type { TelemetrySpec } from "../../agent/api/telemetry.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { meshctl } from "../support/cli-terminal.ts";
 import { compileDocuments } from "../support/document-mesh.ts";
@@ -74,9 +76,17 @@ const WARNED: Readonly<Record<string, readonly [path: string, says: string]>> = 
 /** Documents stand alone, so what they name is missing. */
 const ALONE = /: there is none$|there is no such service|is in no `extensionProviders`/;
 
-/** Sections of a Telemetry that are refused by name. */
-const notYetIn = (text: string): string[] =>
-  ["metrics"].flatMap((name) => (text.includes(`\n  ${name}:`) ? `spec.${name}` : []));
+/** Values of metric tags that are expressions, which are refused by name. */
+function notYetIn(text: string): string[] {
+  const { metrics = [] }: TelemetrySpec = text.includes("tagOverrides") ? parse(text).spec : {};
+  return metrics.flatMap(({ overrides = [] }, i) =>
+    overrides.flatMap(({ tagOverrides = {} }, j) =>
+      Object.entries(tagOverrides)
+        .filter(([, { value }]) => value !== undefined && !/^['"]/.test(value))
+        .map(([name]) => `spec.metrics[${i}].overrides[${j}].tagOverrides.${name}.value`),
+    ),
+  );
+}
 
 interface Validated {
   readonly isValid: boolean;

@@ -17,6 +17,7 @@ import { resolve } from "node:path";
 import { parse, stringify } from "yaml";
 import { ADMIN_PATHS } from "../../agent/api/admin.ts";
 import { METRICS_SERVER_NAME } from "../../agent/api/session.ts";
+import { runOrThrow } from "../../cli/demo/shell.ts";
 import { type PromSample, panelsOf } from "../support/grafana.ts";
 import { ADDRESS, canRun, eventually } from "../support/hosts.ts";
 import type { Remote } from "../support/remote.ts";
@@ -249,4 +250,148 @@ timed(can, "Prometheus", () => {
     await until(`${started} > ${before}`);
     expect((await mesh.status("a"))?.troubles).toEqual([]);
   });
+
+  test("a Telemetry changes the scrape, and the OpenTelemetry Collector gets the same counts in all three forms", async () => {
+    await startCollector();
+    for (const form of Object.keys(FORMS)) {
+      await mesh.apply(exportBy(form));
+      await mesh.curl("http://web/size/10");
+      const count =
+        'istio_request_duration_milliseconds_count{reporter="destination", response_code="200"}';
+      const calls = await mesh.metric(
+        "b",
+        "istio_request_duration_milliseconds_count",
+        'response_code="200"',
+      );
+      await until(`${count.replace("}", `, form="${form}", source_principal=""}`)} == ${calls}`);
+      const { histogram, total } = await eventually(`metrics by ${form}`, async () => {
+        const metrics = await exportedBy("b");
+        const pointOf = (name: string) =>
+          metrics
+            .filter((one) => one.name === name)
+            .flatMap((one) => (one.sum ?? one.histogram)?.dataPoints ?? [])
+            .findLast(({ attributes }) =>
+              [form, "200"].every((text) =>
+                attributes.some(({ value }) => value.stringValue === text),
+              ),
+            );
+        const [histogram, total] = [
+          "istio_request_duration_milliseconds",
+          "istio_requests_total",
+        ].map(pointOf);
+        const hasState = metrics.some(({ name }) => name === "istio_build");
+        return (
+          hasState &&
+          Number(histogram?.count) === calls &&
+          total?.asDouble === calls && { histogram, total }
+        );
+      });
+      const counts = histogram?.bucketCounts?.map(Number) ?? [];
+      expect(counts).toHaveLength((histogram?.explicitBounds?.length ?? 0) + 1);
+      expect(counts.reduce((sum, one) => sum + one)).toBe(calls);
+      expect(Number(total.startTimeUnixNano) / 1e9).toBeCloseTo(
+        await numberOf('process_start_time_seconds{instance="b"}'),
+        2,
+      );
+    }
+    await until("absent(istio_request_bytes_count)");
+    expect(await mesh.metric("b", "ironmesh_otlp_dropped_total")).toBe(0);
+  });
 });
+
+const FORMS = {
+  grpc: "port: 4317",
+  protobuf: "port: 4318, http: {}",
+  json: "port: 4318, http: { encoding: JSON }",
+};
+
+const exportBy = (form: string): string => `
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: { name: otel }
+spec:
+  hosts: [otel.test]
+  resolution: STATIC
+  ports: [{ number: 4317, name: grpc, protocol: GRPC }, { number: 4318, name: http, protocol: HTTP }]
+  endpoints: [{ address: ${ADDRESS.c} }]
+---
+apiVersion: ironmesh.dev/v1
+kind: MeshConfig
+metadata: { name: mesh, namespace: istio-system }
+spec:
+  extensionProviders: [${Object.entries(FORMS).map(([name, fields]) => `{ name: ${name}, opentelemetry: { service: otel.test, ${fields} } }`)}]
+---
+apiVersion: telemetry.istio.io/v1
+kind: Telemetry
+metadata: { name: mesh, namespace: istio-system }
+spec:
+  metrics:
+    - providers: [{ name: ${form} }, { name: prometheus }]
+      reportingInterval: 1s
+      overrides:
+        - { match: { metric: REQUEST_SIZE }, disabled: true }
+        - tagOverrides: { source_principal: { operation: REMOVE }, form: { value: "'${form}'" } }
+`;
+
+/** The collector runs on c, and forwards what it understood as JSON to a server in the test's process there. */
+async function startCollector(): Promise<void> {
+  await mesh.world.run(() => {
+    const latest = new Map<string, unknown>();
+    const { json } = process.getBuiltinModule("node:stream/consumers");
+    const server = process.getBuiltinModule("node:http").createServer(async (request, response) => {
+      response.setHeader("content-type", "application/json");
+      if (request.method === "GET") return void response.end(JSON.stringify([...latest.values()]));
+      const body = (await json(request)) as { resourceMetrics: Exported[] };
+      for (const one of body.resourceMetrics) latest.set(JSON.stringify(one.resource), one);
+      response.end("{}");
+    });
+    server.listen(4400, "127.0.0.1");
+  });
+  writeFileSync(
+    `${files}/otelcol.yaml`,
+    `receivers: { otlp: { protocols: { grpc: { endpoint: "${ADDRESS.c}:4317" }, http: { endpoint: "${ADDRESS.c}:4318" } } } }
+exporters: { otlp_http: { endpoint: "http://127.0.0.1:4400", encoding: json, compression: none } }
+service: { pipelines: { metrics: { receivers: [otlp], exporters: [otlp_http] } } }`,
+  );
+  const built = await runOrThrow(["bash", ".ci/collector"]);
+  const program = mesh.hosts.place.copy(built.trim(), "otelcol");
+  mesh.hosts.spawn("c", [program, "--config", `${files}/otelcol.yaml`], {
+    uid: UID.outside,
+    log: "otelcol",
+  });
+  await eventually(
+    "the collector",
+    async () => (await curl(`http://${ADDRESS.c}:4318/`)).code === 0,
+  );
+}
+
+interface Points {
+  readonly dataPoints: readonly {
+    readonly attributes: readonly { readonly value: { readonly stringValue: string } }[];
+    readonly startTimeUnixNano: string;
+    readonly asDouble?: number;
+    readonly count?: string;
+    readonly bucketCounts?: readonly string[];
+    readonly explicitBounds?: readonly number[];
+  }[];
+}
+interface Exported {
+  readonly resource: object;
+  readonly scopeMetrics: readonly {
+    readonly metrics: readonly {
+      readonly name: string;
+      readonly sum?: Points;
+      readonly histogram?: Points;
+    }[];
+  }[];
+}
+
+/** The metrics of that host's latest export. */
+async function exportedBy(host: string) {
+  const all = await mesh.world.run(
+    async () => (await fetch("http://127.0.0.1:4400/")).json() as Promise<Exported[]>,
+  );
+  return all
+    .filter(({ resource }) => JSON.stringify(resource).includes(`"${host}"`))
+    .flatMap(({ scopeMetrics }) => scopeMetrics.flatMap(({ metrics }) => metrics));
+}

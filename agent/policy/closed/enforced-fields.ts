@@ -339,6 +339,9 @@ const TELEMETRY: Fields = {
       envoyOtelAls: "mapping",
     }),
   }),
+  "Telemetry.metrics": "list",
+  "MeshConfig.defaultProviders.metrics": "list",
+  "MeshConfig.extensionProviders.prometheus": "mapping",
   "MeshConfig.extensionProviders.opentelemetry": "mapping",
 };
 

@@ -6,6 +6,7 @@ import { type Labels, labelsHold } from "../labels.ts";
 import type { Telemetry } from "../telemetry.ts";
 import { checkAccessLogs, compileAccessLogs } from "./access-logs.ts";
 import type { ProviderMesh } from "./authorities.ts";
+import { checkMetrics, compileMetrics } from "./metrics.ts";
 import type { ProblemList, Rule, Sources } from "./sources.ts";
 import { TelemetryProviders } from "./telemetry-providers.ts";
 import { checkTracing, compileTracing } from "./tracing.ts";
@@ -33,6 +34,7 @@ export class Telemetries {
     this.#providers = new TelemetryProviders(sources, mesh, problems);
     this.#rootNamespace = mesh.rootNamespace;
     this.#problems = problems;
+    checkMetrics(this.#resources, this.#providers);
     checkTracing(this.#resources, this.#providers);
     checkAccessLogs(this.#resources, this.#providers);
   }
@@ -41,6 +43,7 @@ export class Telemetries {
   of(workload?: Selected): { readonly telemetry?: Telemetry } {
     const layers = this.#layersOf(workload);
     const telemetry: Telemetry = {
+      ...compileMetrics(layers, this.#providers),
       ...compileTracing(layers, this.#providers),
       ...compileAccessLogs(layers, this.#providers),
     };
