@@ -68,7 +68,7 @@ export class MetricsExport {
     const { stateFamilies, threadFamilies } = await import("../observe/agent-metrics.ts");
     const facts = this.#facts();
     return [
-      ...threadFamilies(facts.tables, this.#rules.relabelFor(collector)),
+      ...(await threadFamilies(facts.tables, this.#rules.relabelFor(collector))),
       ...(this.#rules.getsAgentMetrics(collector) ? stateFamilies(facts) : []),
     ];
   }

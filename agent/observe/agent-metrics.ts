@@ -2,7 +2,7 @@
 import type { AgentCertificate, AgentStatus } from "../api/admin.ts";
 import { helpOf } from "./metric-help.ts";
 import { processFamilies } from "./process-metrics.ts";
-import { type Family, familyOf, type Relabel, sumFamilies, type TableView } from "./prometheus.ts";
+import { type Family, FamilySums, familyOf, type Relabel, type TableView } from "./prometheus.ts";
 import { isOverflow } from "./series.ts";
 
 export interface AgentFacts {
@@ -13,8 +13,21 @@ export interface AgentFacts {
   readonly certificates: readonly AgentCertificate[];
 }
 
-export const threadFamilies = (tables: readonly TableView[], relabel?: Relabel): Family[] =>
-  sumFamilies(tables, relabel).map((family) => ({ ...family, help: helpOf(family.name) }));
+/** Summed before other tasks get a turn. A full table has 14,000 series, and takes about 200 ms. */
+const SERIES_PER_TURN = 1_000;
+
+export async function threadFamilies(
+  tables: readonly TableView[],
+  relabel: Relabel,
+): Promise<Family[]> {
+  const sums = new FamilySums();
+  for (const { memory, series } of tables)
+    for (let from = 0; from < series.length; from += SERIES_PER_TURN) {
+      sums.add({ memory, series: series.slice(from, from + SERIES_PER_TURN) }, relabel);
+      await new Promise((resolve) => setImmediate(resolve));
+    }
+  return sums.families.map((family) => ({ ...family, help: helpOf(family.name) }));
+}
 
 export function stateFamilies(facts: AgentFacts): Family[] {
   const { status, certificates, tables } = facts;

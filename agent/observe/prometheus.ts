@@ -27,25 +27,34 @@ export interface Family {
 /** The labels under which a series is exported. Undefined: it is not exported. */
 export type Relabel = (series: SeriesAnnouncement) => SeriesLabels | undefined;
 
-/** Sorted by name. Series that Prometheus would treat as one are added up: it ignores empty labels and their order. */
-export function sumFamilies(tables: readonly TableView[], relabel?: Relabel): Family[] {
-  const families = new Map<string, { type: SeriesType; samples: Map<string, Sample> }>();
-  for (const { memory, series } of tables) {
+/** Adds up the series that Prometheus would treat as one: it ignores empty labels and their order. */
+export class FamilySums {
+  readonly #families = new Map<string, { type: SeriesType; samples: Map<string, Sample> }>();
+
+  add({ memory, series }: TableView, relabel?: Relabel): void {
     const from = new Float64Array(memory);
     for (const one of series) {
       const labels = relabel === undefined ? one.labels : relabel(one);
       if (labels === undefined) continue;
-      const family = families.get(one.name) ?? {
-        type: one.type,
-        samples: new Map<string, Sample>(),
-      };
-      families.set(one.name, family);
+      const family = this.#families.get(one.name) ?? { type: one.type, samples: new Map() };
+      this.#families.set(one.name, family);
       add(family.samples, { ...one, labels }, from);
     }
   }
-  return [...families]
-    .map(([name, { type, samples }]) => ({ name, type, samples: [...samples.values()] }))
-    .sort((a, b) => (a.name < b.name ? -1 : 1));
+
+  /** Sorted by name. */
+  get families(): Family[] {
+    return [...this.#families]
+      .map(([name, { type, samples }]) => ({ name, type, samples: [...samples.values()] }))
+      .sort((a, b) => (a.name < b.name ? -1 : 1));
+  }
+}
+
+/** For small tables. */
+export function sumFamilies(tables: readonly TableView[]): Family[] {
+  const sums = new FamilySums();
+  for (const table of tables) sums.add(table);
+  return sums.families;
 }
 
 function add(samples: Map<string, Sample>, series: SeriesAnnouncement, from: Float64Array): void {

@@ -126,7 +126,7 @@ async function send(
   return pipeline(takingTurns(body), createGzip({ level: 1 }), response, options);
 }
 
-/** Gossip and the DNS lease run on this thread, so they get a turn after each piece. */
+/** Gossip runs on this thread, so it gets a turn after each piece. */
 async function* takingTurns(pieces: AsyncIterable<string>): AsyncGenerator<string> {
   for await (const piece of pieces) {
     yield piece;
