@@ -126,11 +126,15 @@ export function closedConcurrencyLimit(
   return reader.count === before;
 }
 
-/** Fields of a MeshConfig that guard no workload: an agent that does not know them can leave them out. */
-const OPEN_MESH_FIELDS = [
-  ...["outboundTrafficPolicy", "extensionProviders", "defaultProviders"],
-  ...["accessLogFile", "accessLogFormat", "accessLogEncoding"],
+/** Fields of a MeshConfig that only report traffic. An agent that does not know them still enforces the guards beside them. */
+const REPORTING_FIELDS = [
+  "defaultProviders",
+  "accessLogFile",
+  "accessLogFormat",
+  "accessLogEncoding",
 ];
+/** Fields of a MeshConfig that guard no workload: an agent that does not know them can leave them out. */
+const OPEN_MESH_FIELDS = ["outboundTrafficPolicy", "extensionProviders", ...REPORTING_FIELDS];
 export const guardsNobody = (spec: unknown): boolean =>
   isMapping(spec) && Object.keys(spec).every((name) => OPEN_MESH_FIELDS.includes(name));
 
@@ -143,7 +147,8 @@ export function closedMeshConfig(
   const known = reader.read(spec, place);
   const paths = known["pathNormalization"];
   if (paths !== undefined) reader.read(paths, place.in("pathNormalization"));
-  if (reader.count > 0 && !guardsNobody(spec)) return undefined;
+  const leftOut = REPORTING_FIELDS.filter((name) => isMapping(spec) && spec[name] !== known[name]);
+  if (reader.count > leftOut.length && !guardsNobody(spec)) return undefined;
   const { outboundTrafficPolicy: way, extensionProviders: providers } = known;
   return {
     ...known,

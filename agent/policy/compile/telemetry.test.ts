@@ -75,6 +75,22 @@ test("an agent from before Telemetry gets no tracing, and no policy in its place
   expect(telemetry).toBeUndefined();
 });
 
+test.each(["defaultProviders: { tracing: [otel] }", "accessLogFile: /dev/stdout"])(
+  "such an agent keeps a guard that it knows, and denies nothing for `%s`",
+  (fields) => {
+    const old = new Vocabulary(ANNOUNCED.filter((word) => !word.includes("telemetry")));
+    const pathNormalization = { normalization: "MERGE_SLASHES" };
+    const text = `${providerDocuments()}  ${fields}\n  pathNormalization: ${JSON.stringify(pathNormalization)}\n`;
+    const [, config] = readResources(text, "file").resources;
+    const closed = (more: object) =>
+      config &&
+      closedForm({ ...config, spec: { ...(config.spec as object), ...more } }, old).document;
+    expect(closed({})?.spec).toEqual({ extensionProviders: [], pathNormalization });
+    for (const guard of [{ newGuard: true }, { pathNormalization: { normalization: "NEW" } }])
+      expect(closed(guard)?.kind).toBe("AuthorizationPolicy");
+  },
+);
+
 test("tags that would leak credentials or forge an identity are refused", () => {
   const tags = "a: { header: { name: Cookie } }, ironmesh.peer_identity: { literal: { value: x } }";
   const { problems } = readResources(sampling(1, `, customTags: { ${tags} }`), "file");
