@@ -100,17 +100,20 @@ export class TraceContext {
     return true;
   }
 
+  /** The first ids and the first decision count. A decision without ids belongs to the trace of the other headers. */
   #meet({ ids, state }: B3, format: number): void {
-    const traceId = ids?.trace.padStart(32, "0");
-    if (this.formats === 0) {
-      this.isSampled = state === undefined ? undefined : state !== "0";
-      this.hasParent = ids !== undefined;
-      this.traceId.set(bytesOf(traceId ?? ""));
-      this.parentId.set(bytesOf(ids?.span ?? ""));
-    } else if (traceId !== (this.hasParent ? textOf(this.traceId) : undefined)) {
-      this.otherFormats |= format;
-      return;
+    if (ids !== undefined) {
+      const traceId = ids.trace.padStart(32, "0");
+      if (!this.hasParent) {
+        this.hasParent = true;
+        this.traceId.set(bytesOf(traceId));
+        this.parentId.set(bytesOf(ids.span));
+      } else if (traceId !== textOf(this.traceId)) {
+        this.otherFormats |= format;
+        return;
+      }
     }
+    if (state !== undefined) this.isSampled ??= state !== "0";
     this.formats |= format;
     this.#isShort ||= ids?.trace.length === 16;
     this.#isDebug ||= state === "d";

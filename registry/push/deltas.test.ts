@@ -174,6 +174,18 @@ test("a second policy for the whole mesh gets its warning while no host runs a W
   expect(JSON.stringify(applied)).toContain("PeerAuthentication istio-system/first holds here");
 });
 
+test("a Telemetry of the root namespace warns if it selects only workloads of other namespaces", async () => {
+  const job = workload("shop/job", ["a"], 1001) as ResourceDocument;
+  const labels = { app: "job" };
+  const applied = await world.apply([
+    { ...job, metadata: { ...job.metadata, labels } },
+    documentOf("telemetry.istio.io/v1/Telemetry", "istio-system/job", {
+      selector: { matchLabels: labels },
+    }),
+  ]);
+  expect(JSON.stringify(applied)).toContain("matches no Workload of namespace istio-system");
+});
+
 test("a new service warns of a delegate's route to it, but not of a route that the delegate hides", async () => {
   const rule = (ref: string, spec: object) =>
     documentOf("networking.istio.io/v1/VirtualService", ref, spec);

@@ -61,7 +61,8 @@ function unmatchedSelector(
   if (Object.keys(wanted).length === 0) return [];
   const { namespace } = document.metadata;
   const isGateway = document.kind === "Gateway";
-  const isEverywhere = namespace === ROOT_NAMESPACE || isGateway;
+  // A Telemetry selects only workloads of its own namespace, also in the root namespace.
+  const isEverywhere = (namespace === ROOT_NAMESPACE && document.kind !== "Telemetry") || isGateway;
   const labels = workloads
     .filter(({ kind }) => kind === "Workload" || document.kind === "ServiceEntry")
     .filter(({ spec }) => !isGateway || (spec as WorkloadSpec).process?.agent === true)

@@ -228,6 +228,8 @@ test("each kind of reference holds as in a whole compile, when it comes and when
     for (const host of [packing, plain]) expect((await host.accept(at + 1, units)).ok).toBe(true);
     expect(packing.snapshot.parts).toBeDefined();
     expect([at, contentOf(packing.snapshot)]).toEqual([at, contentOf(plain.snapshot)]);
+    const isTraced = packing.snapshot.host.telemetry?.tracing !== undefined;
+    expect(isTraced).toBe(more.length === REFERRING.length);
   }
 });
 

@@ -36,4 +36,12 @@ export const REFERRING: readonly Unit[] = [
     ports: [{ number: 80, name: "http", protocol: "HTTP" }],
   }),
   resource(ISTIO, "WorkloadEntry", "default", { address: "10.2.0.1", labels: { app: "i" } }),
+  resource("ironmesh.dev", "MeshConfig", "istio-system", {
+    extensionProviders: [
+      { name: "otel", opentelemetry: { service: "n.default.mesh", port: 80, http: {} } },
+    ],
+  }),
+  resource("telemetry.istio.io", "Telemetry", "istio-system", {
+    tracing: [{ providers: [{ name: "otel" }] }],
+  }),
 ];

@@ -88,3 +88,23 @@ test("exports to a traced workload make no spans, so an idle mesh falls silent",
   expect(exports).toHaveLength(2);
   expect(exports.join()).toContain("URI=spiffe://mesh/ns/default/sa/client");
 });
+
+test("a collector that a Sidecar hides, and that is known by a DNS name, gets the spans", () => {
+  const sidecar = `---
+apiVersion: networking.istio.io/v1
+kind: Sidecar
+metadata: { name: all, namespace: istio-system }
+spec: { egress: [{ hosts: ["default/server.default.mesh"] }] }
+`;
+  const provider = providerDocuments()
+    .replace("STATIC", "DNS")
+    .replace(/ *endpoints:.*\n/, "");
+  const mesh = new TracedMesh(ONLY_CLIENT + sidecar, provider);
+  mesh.ask();
+  expect(mesh.client.usedNames).toEqual(["otel.example"]);
+  mesh.client.plane.hearNames([
+    { name: "otel.example", places: ["192.0.2.9"], first: "192.0.2.9" },
+  ]);
+  mesh.clock.pass(5_000);
+  expect([sent(mesh), mesh.problems]).toEqual([1, []]);
+});

@@ -131,6 +131,29 @@ test("W3C wins over B3, whose other trace passes unchanged", () => {
   expect(traceLines(mesh.ask([parent("00")]))).toEqual([`b3: ${TRACE}-${PARENT}-0`, parent("00")]);
 });
 
+test("a B3 decision without ids is no second trace, so it cuts none", () => {
+  const mesh = new TracedMesh(sampling(0), providerDocuments(", propagation: [B3]"));
+  for (const lines of [
+    [parent("01"), "x-b3-sampled: 1"],
+    ["b3: 1", `x-b3-traceid: ${TRACE}`, `x-b3-spanid: ${PARENT}`],
+  ]) {
+    const head = mesh.ask(lines);
+    const { client, server } = mesh.take();
+    expect(client).toMatchObject({ traceId: TRACE, parentSpanId: PARENT });
+    expect(head).toContain(`x-b3-traceid: ${TRACE}\r\nx-b3-spanid: ${server?.spanId}\r\n`);
+  }
+});
+
+test("behind a route that removes the trace headers, no caller forces sampling", () => {
+  const remove = "remove: [traceparent, b3, x-b3-sampled, x-b3-flags]";
+  const route = `{ route: [{ destination: { host: server } }], headers: { request: { ${remove} } } }`;
+  const mesh = new TracedMesh(sampling(0) + routes(route));
+  for (const line of [parent("01"), "b3: d", "x-b3-sampled: 1", "x-b3-flags: 1"]) {
+    expect(traceLines(mesh.ask([line]))).toEqual([]);
+    expect(mesh.take().server).toBeUndefined();
+  }
+});
+
 test("a workload that reports no spans passes the context on, so no span is an orphan", () => {
   const off = "tracing: [{ match: { mode: CLIENT }, disableSpanReporting: true }]";
   const mesh = new TracedMesh(sampling(100) + telemetryDocument("default/off", off));
