@@ -1,4 +1,5 @@
 // Metrics of requests that this host sends on, for a program or as a gateway: one family for each endpoint, and one for what reached none.
+import { CallerFamilies } from "../observe/caller-families.ts";
 import {
   type Party,
   RequestFamily,
@@ -28,8 +29,11 @@ export class OutboundFamilies {
       this.#withoutTarget ??= this.#make(undefined, asked);
       return this.#withoutTarget;
     }
-    target.family ??= this.#make(target, plan?.cluster?.view.service);
-    return target.family;
+    target.requestFamilies ??= new CallerFamilies();
+    const families = target.requestFamilies;
+    return (
+      families.get(this.#source) ?? families.add(this.#make(target, plan?.cluster?.view.service))
+    );
   }
 
   #make(target: Target | undefined, service: Traffic["service"] | undefined): RequestFamily {

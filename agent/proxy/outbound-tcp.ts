@@ -1,6 +1,7 @@
 // Opaque connections of local processes: a TCP route, an endpoint, and bytes both ways.
 import { recordedCall } from "../base/logged-call.ts";
 import type { DialTarget, OriginalDestination, Stream } from "../base/net.ts";
+import { CallerFamilies } from "../observe/caller-families.ts";
 import { ConnectionFamily, UNKNOWN_PARTY } from "../observe/request-metrics.ts";
 import { pickDestination, routeTcp, routeTls } from "../policy/match-route.ts";
 import type { Destination, TcpRoute } from "../policy/routing.ts";
@@ -392,9 +393,10 @@ class OutboundTcp implements RelayHooks {
   }
 
   #familyOf(target: Target | undefined): ConnectionFamily {
-    const family = target?.connectionFamily ?? this.#newFamily(target);
-    if (target !== undefined) target.connectionFamily = family;
-    return family;
+    if (target === undefined) return this.#newFamily(undefined);
+    target.connectionFamilies ??= new CallerFamilies();
+    const families = target.connectionFamilies;
+    return families.get(this.#client.party) ?? families.add(this.#newFamily(target));
   }
 
   #newFamily(target: Target | undefined): ConnectionFamily {

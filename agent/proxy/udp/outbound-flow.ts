@@ -4,6 +4,7 @@ import type { Answerer, DatagramSocket } from "../../base/datagrams.ts";
 import { isLoopback } from "../../base/ip-text.ts";
 import { recordedCall } from "../../base/logged-call.ts";
 import type { MeshTarget, OriginalDestination } from "../../base/net.ts";
+import { CallerFamilies } from "../../observe/caller-families.ts";
 import { FlowFamily } from "../../observe/flow-metrics.ts";
 import { type Traffic, UNKNOWN_PARTY } from "../../observe/request-metrics.ts";
 import type { Share } from "../connection/caller-shares.ts";
@@ -340,8 +341,11 @@ function familyOf(
   cluster: UpstreamCluster,
   target: Target,
 ): FlowFamily {
-  target.flowFamily ??= new FlowFamily(plane.deps.metrics, trafficOf(client, cluster, target));
-  return target.flowFamily;
+  target.flowFamilies ??= new CallerFamilies();
+  return (
+    target.flowFamilies.get(client.party) ??
+    target.flowFamilies.add(new FlowFamily(plane.deps.metrics, trafficOf(client, cluster, target)))
+  );
 }
 
 const trafficOf = (

@@ -11,6 +11,7 @@ import {
   type Stream,
 } from "../../base/net.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
+import type { CallerFamilies } from "../../observe/caller-families.ts";
 import type { FlowFamily } from "../../observe/flow-metrics.ts";
 import type { ConnectionFamily, RequestFamily } from "../../observe/request-metrics.ts";
 import type { ClusterLimits, Endpoint } from "../../policy/clusters.ts";
@@ -36,9 +37,9 @@ export class Target {
   /** Dialled and not closed yet, idle ones too. */
   readonly open = new Set<HttpUpstream>();
   /** Made when first asked for. */
-  family: RequestFamily | undefined;
-  connectionFamily: ConnectionFamily | undefined;
-  flowFamily: FlowFamily | undefined;
+  requestFamilies: CallerFamilies<RequestFamily> | undefined;
+  connectionFamilies: CallerFamilies<ConnectionFamily> | undefined;
+  flowFamilies: CallerFamilies<FlowFamily> | undefined;
   /** After a swap: the same endpoint in the new view, or nobody. */
   successor: Target | undefined;
   isGone = false;
