@@ -2,11 +2,15 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
+import { compileCallFilter } from "../agent/api/call-filter.ts";
 import type { AuditResponse, OperatorResponse } from "../agent/api/operator-api.ts";
 import { SPEAKS_WATCHES, type Watch, type WatchResponse } from "../agent/api/watches.ts";
+import { recordedCall } from "../agent/base/logged-call.ts";
+import { UNKNOWN_PARTY } from "../agent/observe/request-metrics.ts";
 import { TICKET_MS } from "../registry/http/watches.ts";
 import { meshctl as runMeshctl } from "../test/support/cli-terminal.ts";
 import { ask } from "../test/support/config-server-client.ts";
+import { eventually } from "../test/support/hosts.ts";
 import { ReportingMesh } from "../test/support/reporting-mesh.ts";
 import { parseAgentOptions } from "./agent-options.ts";
 
@@ -77,6 +81,32 @@ test("the output names the hosts that it does not cover", async () => {
     exitCode: 1,
     err: expect.stringContaining("did you mean web"),
   });
+});
+
+test("a tap shows calls to a port of two services, which the agent counts for the first", async () => {
+  const ports = (targetPort: number) => [{ port: 80, targetPort, protocol: "HTTP" }];
+  const services = Object.entries({ one: 7_001, two: 7_001, other: 7_002 }).map(([name, port]) => ({
+    name,
+    ports: ports(port),
+  }));
+  const spec = { hosts: ["vm1"], serviceAccount: "web", process: { uid: 7_000 }, services };
+  const metadata = { name: "both", namespace: "default" };
+  await mesh.apply([{ apiVersion: "ironmesh.dev/v1", kind: "Workload", metadata, spec }]);
+  await eventually("the new version", async () => (await meshctl("logs", "two")).exitCode === 0);
+  const filter = compileCallFilter(asked.at(-1)?.filter ?? "");
+  const shows = (name: string, port: number): boolean => {
+    const destination = { ...UNKNOWN_PARTY, namespace: "default", workload: "both" };
+    const service = { host: `${name}.default.mesh` };
+    const ends = { source: UNKNOWN_PARTY, destination, service, security: "none" };
+    const record = { downstream_local_address: `127.0.0.1:${port}` };
+    const call = recordedCall({ reporter: "destination", ...ends }, false, record);
+    return filter.ok && filter.value(call);
+  };
+  expect([shows("two", 7_001), shows("one", 7_001), shows("other", 7_002)]).toEqual([
+    true,
+    true,
+    false,
+  ]);
 });
 
 test("only a tap role of the namespace sees calls, the audit has each watch, and a lost role ends it", async () => {

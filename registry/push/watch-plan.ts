@@ -1,5 +1,6 @@
 // What a watch means in one version of the mesh: the hosts to ask, the filter for each, and the namespaces whose role it needs. Pure.
 import type { ExplainRefusal } from "../../agent/api/explain.ts";
+import type { CatalogEndpoint } from "../../agent/api/session.ts";
 import type { Watch, WatchRequest, WatchSide } from "../../agent/api/watches.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { taskWorkloadOf } from "../../agent/base/task-mark.ts";
@@ -60,19 +61,27 @@ export function planWatch(
   const places = workloads.flatMap((one) =>
     [...(known(one)?.hosts ?? [])].map((host) => ({ host, name: nameOf(one) })),
   );
+  const endpoints = Map.groupBy(facts.endpointsOf(plan.target), ({ host }) => host);
   const hosts = [...Map.groupBy(places, ({ host }) => host)].map(([host, some]) => {
     const names = [...new Set(some.map(({ name }) => name))];
     const filter = [
       `ironmesh.direction == ${quoted(side)}`,
       `ironmesh.workload in ${quoted(names)}`,
       ...(side === "inbound" && service
-        ? [`ironmesh.service in ${quoted([service.host, "unknown"])}`]
+        ? [serviceCondition(service.host, endpoints.get(host) ?? [])]
         : []),
       ...conditions.value,
     ];
     return [host, { filter: filter.join(" && "), workloads: names, direction: side }] as const;
   });
   return ok({ ...plan, hosts: new Map(hosts) });
+}
+
+/** The port counts too: an agent records a plaintext call under the port's first service, and a call to a discovered service under the Workload's. */
+function serviceCondition(service: string, endpoints: readonly CatalogEndpoint[]): string {
+  const ports = new Set(endpoints.flatMap((one) => one.ports.map(({ targetPort }) => targetPort)));
+  const byPort = [...ports].map((port) => ` || destination.address.endsWith(":${port}")`);
+  return `(ironmesh.service in ${quoted([service, "unknown"])}${byPort.join("")})`;
 }
 
 /** Only fields that a tap shows: a filter on a query or a header would reveal it bit by bit. */
