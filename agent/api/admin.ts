@@ -4,7 +4,8 @@ import type { ClosedPart } from "./session.ts";
 import type { HostBuilds } from "./upgrades.ts";
 
 export const ADMIN_SOCKET = "/run/ironmesh/admin.sock";
-export const LOG_DIR = "/var/log/ironmesh";
+/** The agent's user owns it. So it is not /var/log/ironmesh, where operators export the audit log. */
+export const LOG_DIR = "/var/log/ironmesh-agent";
 export const METRICS_PORT = 15020;
 
 export interface AgentStatus {

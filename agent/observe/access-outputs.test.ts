@@ -141,10 +141,20 @@ test("a wrong filter is refused with its position", () => {
 test("a resource can name no file outside of the log directory, and no unknown operator", () => {
   const refusal = (spec: object) => readResources(meshConfig(spec), "x").problems[0]?.reason;
   for (const path of [
-    ...["/var/lib/ironmesh/agent/changes.log", "/var/log/ironmesh/../x.log", "../x.log", "a/b.log"],
-    ...["/var/log/ironmesh/a.log.1", "/proc/self/fd/3", "/var/log/ironmeshx/a.log", "a.log\n"],
+    ...[
+      "/var/lib/ironmesh/agent/changes.log",
+      "/var/log/ironmesh-agent/../x.log",
+      "../x.log",
+      "a/b.log",
+    ],
+    ...[
+      "/var/log/ironmesh-agent/a.log.1",
+      "/proc/self/fd/3",
+      "/var/log/ironmesh-agentx/a.log",
+      "a.log\n",
+    ],
   ]) {
-    expect(refusal({ accessLogFile: path })).toContain("/var/log/ironmesh/NAME.log");
+    expect(refusal({ accessLogFile: path })).toContain("/var/log/ironmesh-agent/NAME.log");
     const provider = { name: "a", envoyFileAccessLog: { path } };
     expect(refusal({ extensionProviders: [provider] })).toContain("NAME.log");
   }
@@ -164,7 +174,7 @@ test("a resource can name no file outside of the log directory, and no unknown o
   expect(refusal({ accessLogEncoding: "JSON", accessLogFormat: "%DURATION%" })).toContain(
     "JSON object",
   );
-  expect(refusal({ accessLogFile: "/var/log/ironmesh/a.log" })).toBeUndefined();
+  expect(refusal({ accessLogFile: "/var/log/ironmesh-agent/a.log" })).toBeUndefined();
 });
 
 test("named providers replace inherited ones; an entry without providers changes those in use", () => {

@@ -30,7 +30,7 @@ const help = (): string =>
     "host removes the units. Configuration stays, for a host that joins again. Any option of `meshctl agent` is accepted; these matter here.",
     "",
     "Options:",
-    `  ${"--purge".padEnd(28)} also remove keys, configuration, the agent's user and the installed executable`,
+    `  ${"--purge".padEnd(28)} also remove keys, configuration, logs, the agent's user and the installed executable`,
     ...agentOptionLines(["config", "state-dir", "admin-socket"]),
     "",
     "Examples:",

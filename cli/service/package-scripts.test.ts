@@ -4,6 +4,7 @@ import { spawnSync } from "node:child_process";
 import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
+import { LOG_DIR } from "../../agent/api/admin.ts";
 import { JOIN_FILES, PACKAGED_FILES } from "./unit-files.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "im-scripts-"));
@@ -45,6 +46,16 @@ test("a package takes over an image that has only the join unit", () => {
   const { status, out, has } = runOnHost("take_over_copies", files, false);
   expect([status, JOIN_FILES.filter(({ path }) => has(path))]).toEqual([0, []]);
   expect(out).toMatch(/reenable .*ironmesh-join.service/);
+});
+
+test("a purge deletes the access logs, and keeps an exported audit log", () => {
+  const [access, audit] = [`${LOG_DIR}/access.log`, "/var/log/ironmesh/audit.jsonl"];
+  const { status, has } = runOnHost(
+    "getent() { false; }; purge",
+    { [access]: "", [audit]: "" },
+    false,
+  );
+  expect([status, has(access), has(audit)]).toEqual([0, false, true]);
 });
 
 test("an upgrade in place starts the dead-man's switch, which older versions lack", () => {

@@ -2,6 +2,7 @@
 // found by its admin socket.
 import { existsSync, readdirSync, rmdirSync, rmSync, statSync } from "node:fs";
 import { dirname } from "node:path";
+import { LOG_DIR } from "../../agent/api/admin.ts";
 import { AdminClient } from "../admin-client.ts";
 import type { AgentOptions } from "../agent-options.ts";
 import { CommandFailure } from "../failure.ts";
@@ -106,6 +107,7 @@ export function removeFiles(options: AgentOptions, isPurged: boolean): readonly 
   remove(options.stateDir);
   removeIfEmpty(dirname(options.stateDir));
   if (!hadUnits) return removed;
+  remove(LOG_DIR); // the unit made it; a --log-dir is the operator's
   remove(AGENT_CONFIG);
   remove(JOIN_TOKEN_FILE);
   remove(HOLD_FILE);

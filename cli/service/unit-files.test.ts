@@ -3,6 +3,7 @@ import { spawnSync } from "node:child_process";
 import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
+import { LOG_DIR } from "../../agent/api/admin.ts";
 import {
   AGENT_CONFIG,
   AGENT_CONFIG_TEXT,
@@ -38,6 +39,13 @@ test("units start the installed executable with the file of options that join wr
   expect(AGENT_CONFIG_TEXT.split("\n").every((line) => line === "" || line.startsWith("#"))).toBe(
     true,
   );
+});
+
+test("the agent's log directory does not hold the exported audit log", () => {
+  // systemd gives the whole directory to the agent's user, with all files in it.
+  const directory = `/var/log/${/^LogsDirectory=(.*)$/m.exec(textOf("ironmesh-agent.service"))?.[1]}`;
+  expect(directory).toBe(LOG_DIR);
+  expect(readFileSync("docs/operators.md", "utf8")).not.toContain(`--append-to ${directory}/`);
 });
 
 test("a package's files lie under /usr/lib, start its own executable and change nothing of a host that has not joined", () => {

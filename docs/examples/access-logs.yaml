@@ -6,7 +6,7 @@ spec:
   extensionProviders:
     - name: file
       envoyFileAccessLog:
-        path: /var/log/ironmesh/access.log
+        path: /var/log/ironmesh-agent/access.log
         logFormat: { labels: {} }
         rotation: { maxMegabytes: 100, maxFiles: 5 }
     - name: syslog

@@ -176,7 +176,7 @@ after_removal() {
 
 purge() {
   for file in $settings; do rm -f "$file" "$file.removed"; done
-  rm -rf "$state/agent" "$state/agent.joining" "$state/agent.joined" "$config" "$hold" /etc/ironmesh/join-token
+  rm -rf "$state/agent" "$state/agent.joining" "$state/agent.joined" "$config" "$hold" /etc/ironmesh/join-token /var/log/ironmesh-agent
   forget_unit join agent redirect containers
   ! getent passwd ironmesh >/dev/null || userdel ironmesh
   if [ -e "$state/server/store.sqlite" ]; then

@@ -122,7 +122,7 @@ kind: MeshConfig
 metadata: { name: mesh, namespace: istio-system }
 spec:
   extensionProviders:
-    - { name: file, envoyFileAccessLog: { path: /var/log/ironmesh/slow.log, logFormat: { text: "%HOSTNAME% %PATH% %RESPONSE_CODE%" } } }
+    - { name: file, envoyFileAccessLog: { path: /var/log/ironmesh-agent/slow.log, logFormat: { text: "%HOSTNAME% %PATH% %RESPONSE_CODE%" } } }
     - { name: otel, envoyOtelAls: { service: otel.test, port: 4317, logFormat: { text: "%PATH%", labels: { code: "%RESPONSE_CODE%" } } } }
 ---
 apiVersion: telemetry.istio.io/v1
