@@ -21,6 +21,7 @@ function agent(cells = 8_192) {
   const series: SeriesAnnouncement[] = [];
   const warnings: string[] = [];
   const sent: { text: string; points: number }[] = [];
+  const sums = { count: 0 };
   const clock = new VirtualClock();
   const metrics = new MetricsExport(
     { stateDir: "", metricsScrapers: [], outputCerts: undefined, connectionsMax: 1 },
@@ -32,7 +33,10 @@ function agent(cells = 8_192) {
       send: (_collector, [item, points]) =>
         void sent.push({ text: new TextDecoder().decode(item), points }),
       control: () => undefined,
-      series: () => tables,
+      series: () => {
+        sums.count++;
+        return tables;
+      },
       status: () => STATUS as unknown as AgentStatus,
       isReady: () => true,
     },
@@ -68,7 +72,7 @@ function agent(cells = 8_192) {
       await new Promise((resolve) => setImmediate(resolve));
     }
   };
-  return { declare, pass, sent, metrics, table, tables, warnings, call, scrape };
+  return { declare, pass, sent, sums, metrics, table, tables, warnings, call, scrape };
 }
 
 /** Of the lines of one metric that contain all parts. */
@@ -103,6 +107,18 @@ test("a large scrape comes in pieces of bounded size", async () => {
   const lengths = (await Array.fromAsync(metrics.scrape(false))).map(({ length }) => length);
   expect(lengths.length).toBeGreaterThan(5);
   expect(Math.max(...lengths)).toBeLessThan(100_000);
+});
+
+test("scrapes that arrive during a sum share the next one, and see the calls before them", async () => {
+  const { call, scrape, sums } = agent();
+  call("client", "web");
+  const first = scrape();
+  while (sums.count === 0) await new Promise((resolve) => setImmediate(resolve));
+  call("client", "web");
+  const later = await Promise.all(Array.from({ length: 10 }, () => scrape()));
+  await first;
+  expect(later.map((text) => sumOf(text, "istio_requests_total"))).toEqual(Array(10).fill(2));
+  expect(sums.count).toBeLessThanOrEqual(3);
 });
 
 test("in seconds, a duration has the same counts under scaled bounds", async () => {

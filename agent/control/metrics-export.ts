@@ -48,6 +48,10 @@ export class MetricsExport {
   #keys: ThreadKeys | undefined;
   #tls: MetricsTls | undefined;
   #outputCerts: OutputCerts | undefined;
+  /** Settles when the last sum for scrapes is done. */
+  #summed: Promise<unknown> = Promise.resolve();
+  /** A sum that has not begun. */
+  #nextSum: Promise<Family[]> | undefined;
   #hasOverflowed = false;
   #isStopped = false;
 
@@ -59,8 +63,19 @@ export class MetricsExport {
   /** Prometheus text. The values are read at the first piece. */
   async *scrape(wantsSeconds: boolean): AsyncGenerator<string> {
     const { inSeconds } = await import("../observe/agent-metrics.ts");
-    const families = await this.#families(undefined);
+    const families = await this.#sharedSum();
     yield* prometheusPieces(wantsSeconds ? families.map(inSeconds) : families);
+  }
+
+  /** One sum runs at a time. Scrapes that arrive meanwhile share the next one, so none gets values from before its request. */
+  #sharedSum(): Promise<Family[]> {
+    this.#nextSum ??= this.#summed.then(() => {
+      this.#nextSum = undefined;
+      return this.#families(undefined);
+    });
+    // The array of families must not stay in memory.
+    this.#summed = Promise.allSettled([this.#nextSum]).then(() => undefined);
+    return this.#nextSum;
   }
 
   /** `collector`: its name, or undefined for a scrape. */

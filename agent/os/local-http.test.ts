@@ -130,3 +130,27 @@ test("a body in pieces arrives whole, compressed if the client accepts that", as
   }
   server.close();
 });
+
+test("a ninth answer in pieces ends the oldest one, and is sent whole", async () => {
+  const path = unix("streams.sock");
+  const mayEnd = Promise.withResolvers<void>();
+  async function* body() {
+    yield "first ";
+    await mayEnd.promise;
+    yield "last";
+  }
+  const server = serveLocally(listenLocally(path), () => ({
+    status: 200,
+    contentType: "text/plain",
+    body: body(),
+  }));
+  const texts: Promise<string>[] = [];
+  for (let i = 0; i < 9; i++) {
+    const headers = { "accept-encoding": "identity" };
+    const reply = await fetch("http://agent/", { unix: path, headers });
+    texts.push(reply.text().catch(() => "cut"));
+  }
+  mayEnd.resolve();
+  expect(await Promise.all(texts)).toEqual(["cut", ...Array(8).fill("first last")]);
+  server.close();
+});

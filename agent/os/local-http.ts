@@ -35,6 +35,8 @@ export interface LocalServer {
 const REQUEST_MS = 5_000;
 /** One more ends the oldest of the address that has most, unless its answer is still being made. */
 const CONNECTIONS_MAX = 64;
+/** Answers in pieces, each of which holds a whole scrape in memory. One more ends the oldest of the address that has most. */
+const STREAMS_MAX = 8;
 
 /** On a listening socket, which is the server's from here on. This runtime's HTTP server listens on no file descriptor, but its
  *  connections may come from a listener that does. Its own time-outs do not run for those: the deadline here does. */
@@ -50,6 +52,7 @@ export function serveLocally(
   const open = new Crowd<Socket>(CONNECTIONS_MAX);
   /** Those whose answer is being made. */
   const busy = new WeakSet<Socket>();
+  const send = sender();
   let isClosed = false;
   const limit = (socket: Socket): void => {
     if (isClosed && served.has(socket)) socket.end();
@@ -107,18 +110,44 @@ export function serveLocally(
 /** A slow reader holds the values of a whole scrape in memory for this long at most. */
 const STREAM_MS = 60_000;
 
-/** Rejects if the client leaves or is too slow. */
-async function send(
-  { status, contentType, body }: LocalAnswer,
-  { method, headers }: IncomingMessage,
+/** The returned function rejects if the client leaves, is too slow, or must make room. */
+function sender() {
+  const streams = new Crowd<{ readonly caller: string; end(): void }>(STREAMS_MAX);
+  return async (
+    { status, contentType, body }: LocalAnswer,
+    request: IncomingMessage,
+    response: ServerResponse,
+  ): Promise<void> => {
+    response.statusCode = status;
+    response.setHeader("content-type", contentType);
+    if (typeof body === "string") response.setHeader("content-length", Buffer.byteLength(body));
+    if (request.method === "HEAD") return void response.end();
+    if (typeof body === "string") return void response.end(body);
+    const caller = networkOf(request.socket.remoteAddress ?? "");
+    const room = streams.makeRoom(caller, () => true);
+    if (typeof room === "object") {
+      streams.delete(room.ends.caller, room.ends);
+      room.ends.end();
+    }
+    const abort = new AbortController();
+    const stream = { caller, end: () => abort.abort() };
+    const deadline = setTimeout(stream.end, STREAM_MS);
+    streams.add(caller, stream);
+    try {
+      await sendPieces(body, request, response, { signal: abort.signal });
+    } finally {
+      clearTimeout(deadline);
+      streams.delete(caller, stream);
+    }
+  };
+}
+
+async function sendPieces(
+  body: AsyncIterable<string>,
+  { headers }: IncomingMessage,
   response: ServerResponse,
+  options: { readonly signal: AbortSignal },
 ): Promise<void> {
-  response.statusCode = status;
-  response.setHeader("content-type", contentType);
-  if (typeof body === "string") response.setHeader("content-length", Buffer.byteLength(body));
-  if (method === "HEAD") return void response.end();
-  if (typeof body === "string") return void response.end(body);
-  const options = { signal: AbortSignal.timeout(STREAM_MS) };
   if (!/\bgzip(?!\s*;\s*q=0(?![.\d]*[1-9]))/.test(headers["accept-encoding"] ?? ""))
     return pipeline(takingTurns(body), response, options);
   const { createGzip } = await import("node:zlib");

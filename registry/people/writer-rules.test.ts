@@ -82,6 +82,15 @@ const tls = (host: string, settings: string, more = ""): string =>
 const backendTls = (kind: string, name: string, group = '""'): string =>
   `{targetRefs: [{group: ${group}, kind: ${kind}, name: ${name}}], validation: {hostname: a.example.com, wellKnownCACertificates: System}}`;
 
+/** A Telemetry with `copies` overrides, each of `count` tags. */
+const overriding = (count: number, how: object, copies = 1): string => {
+  const tags = Array.from({ length: count }, (_, i) => [`tag${i}`, how]);
+  const overrides = Array.from({ length: copies }, () => ({
+    tagOverrides: Object.fromEntries(tags),
+  }));
+  return JSON.stringify({ metrics: [{ overrides }] });
+};
+
 /** Kind, spec, and the path that is refused; none: the writer may apply it. */
 const CASES: readonly (readonly [Kind, string, string?])[] = [
   ["AuthorizationPolicy", "{}"],
@@ -94,6 +103,11 @@ const CASES: readonly (readonly [Kind, string, string?])[] = [
     "{tracing: [{customTags: {a: {environment: {name: A}}}}]}",
     "spec.tracing[0].customTags",
   ],
+  ["Telemetry", "{metrics: [{reportingInterval: 1s}]}", "spec.metrics[0].reportingInterval"],
+  ["Telemetry", overriding(8, { value: "'a'" }, 2)],
+  ["Telemetry", overriding(9, { value: "'a'" }), "spec.metrics"],
+  ["Telemetry", overriding(32, { operation: "REMOVE" }, 2)],
+  ["Telemetry", overriding(32, { operation: "REMOVE" }, 3), "spec.metrics"],
   [
     "ReferenceGrant",
     '{from: [{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: bank}], to: [{group: "", kind: Service}]}',

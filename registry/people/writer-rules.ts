@@ -17,6 +17,7 @@ import {
   virtualServiceExcesses,
   WILDCARD_HOSTS,
 } from "./route-rules.ts";
+import { telemetryExcesses } from "./telemetry-rules.ts";
 import { workloadExcesses } from "./workload-rules.ts";
 
 /** Every agent compiles every route, so a writer cannot grow a namespace beyond these. Workloads do not count as resources. */
@@ -35,12 +36,7 @@ const RULES: { readonly [K in Kind]?: Rule<K> } = {
   RateLimit: anything,
   ConcurrencyLimit: anything,
   ReferenceGrant: anything,
-  Telemetry: ({ tracing = [] }) =>
-    tracing.flatMap(({ customTags = {} }, i): Excess[] =>
-      Object.values(customTags).some(({ environment }) => environment !== undefined)
-        ? [[`spec.tracing[${i}].customTags`, "read the environment of agents: write `literal`"]]
-        : [],
-    ),
+  Telemetry: telemetryExcesses,
   VirtualService: virtualServiceExcesses,
   HTTPRoute: attachedRouteExcesses,
   GRPCRoute: attachedRouteExcesses,
