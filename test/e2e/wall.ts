@@ -69,12 +69,15 @@ export class Wall {
       const wall = new Wall(mesh, callers, app);
       await mesh.apply(GUARDED);
       wall.#vip = (await mesh.vipOf("vault.default.mesh")).vip4;
-      await eventually(
-        "host a knows the other address of b",
-        () =>
-          wall.try({ caller: "client", port: "http", to: ADDRESS6.b, word: "word-client-http-0." }),
-        20_000,
-      );
+      const first = {
+        caller: "client",
+        port: "http",
+        to: ADDRESS6.b,
+        word: "word-client-http-0.",
+      } as const;
+      // Few tries: conntrack keeps each refused one for 10 s, and a later call from the same port would miss the redirect.
+      const isKnown = async () => (await wall.try(first)) || Bun.sleep(1_000).then(() => false);
+      await eventually("host a knows the other address of b", isKnown, 20_000);
       await wall.heard();
       return wall;
     } catch (cause) {
