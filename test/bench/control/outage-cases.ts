@@ -168,8 +168,7 @@ class Outage {
     const done = new AbortController();
     const asking = survivors.map((server) => this.#keepAsking(server, done.signal));
     const [server] = survivors as [Server];
-    const documents = [route(0, revisions++)];
-    const { version } = await server.operate<ApplyResponse>("POST", "/v1/apply", { documents });
+    const version = await this.#changeRoute(server, startMs);
     const countBehind = (): number =>
       this.#standIns.filter(({ url, held }) => !url || held.position.version < version).length;
     while (countBehind() > 0 && performance.now() - startMs < RECOVERY_MAX_MS) await setTimeout(20);
@@ -188,6 +187,20 @@ class Outage {
       perSecond: Math.max(0, ...opened.map(inSecond)) / survivors.length,
       lost: Math.max(0, opened.length + without - this.#moving),
     };
+  }
+
+  /** A server in a stampede resets requests. Each counts as failed. Infinity: none succeeded in time. */
+  async #changeRoute(server: Server, startMs: number): Promise<number> {
+    const documents = [route(0, revisions++)];
+    while (performance.now() - startMs < RECOVERY_MAX_MS) {
+      try {
+        return (await server.operate<ApplyResponse>("POST", "/v1/apply", { documents })).version;
+      } catch {
+        this.#failed++;
+        await setTimeout(REQUEST_GAP_MS);
+      }
+    }
+    return Number.POSITIVE_INFINITY;
   }
 
   /** Each request has a new connection, so it competes with the agents for a handshake. */
