@@ -75,7 +75,7 @@ export class Wall {
         to: ADDRESS6.b,
         word: "word-client-http-0.",
       } as const;
-      // Few tries: conntrack keeps each refused one for 10 s, and a later call from the same port would miss the redirect.
+      // Few tries: conntrack keeps each refused one for 10 s, and a later call from the same port may miss the redirect.
       const isKnown = async () => (await wall.try(first)) || Bun.sleep(1_000).then(() => false);
       await eventually("host a knows the other address of b", isKnown, 20_000);
       await wall.heard();
