@@ -2,7 +2,7 @@
 // it is a macro: it runs while the server's own code is bundled, and nothing of it is in the executable. From source under
 // another runtime it runs once, when the server loads (page-from-source.ts).
 import { execFileSync } from "node:child_process";
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync, readdirSync, readFileSync } from "node:fs";
 
 const place = (file: string): string => `${import.meta.dirname}/page/${file}`;
 /** `npm ci` brings it. */
@@ -21,3 +21,9 @@ export function bundled(entry: string): string {
 }
 
 export const textOf = (file: string): string => readFileSync(place(file), "utf8");
+
+/** Every style sheet of the page. page.css is last, because its rules for narrow windows override the others. */
+export function styles(): string {
+  const others = readdirSync(place("")).filter((file) => /(?<!^page)\.css$/.test(file));
+  return [...others.sort(), "page.css"].map(textOf).join("");
+}

@@ -51,7 +51,7 @@ test("the page shows the proposal of the CLI, with its evidence, to operators on
   await page.goto(`${mesh.registry.url}/`);
   await page.fill("#token", mesh.operatorToken);
   await page.click("button[type=submit]");
-  await page.click("button:text-is('Proposal')");
+  await page.click("nav a:text-is('Proposal')");
   const card = page.locator(".proposal article", { hasText: "postgresql:5432" });
   await card.waitFor();
   expect(await card.locator("td").allInnerTexts()).toEqual([

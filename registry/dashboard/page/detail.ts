@@ -166,7 +166,8 @@ const KINDS: Readonly<Record<NodeView["kind"], string>> = {
 const whereOf = ({ kind, namespace }: NodeView): string =>
   namespace === "" ? KINDS[kind] : `${KINDS[kind]} in ${namespace}`;
 
-function figuresOf({ figures, kind, versions }: NodeView): HTMLElement[] {
+export function figuresOf(of: NodeView | EdgeView): HTMLElement[] {
+  const { figures } = of;
   const { requestsPerSecond, p50Ms, p95Ms, p99Ms } = figures;
   const pairs: [string, string][] = [
     ["Rate", isQuiet(figures) ? "–" : rateText(figures)],
@@ -180,7 +181,8 @@ function figuresOf({ figures, kind, versions }: NodeView): HTMLElement[] {
       ["Out", `${bytesText(figures.sentBytesPerSecond)}/s`],
       ["In", `${bytesText(figures.receivedBytesPerSecond)}/s`],
     );
-  if (kind === "service") pairs.push(["Versions", versions.join(", ") || "–"]);
+  if ("kind" in of && of.kind === "service")
+    pairs.push(["Versions", of.versions.join(", ") || "–"]);
   return pairs.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value)));
 }
 

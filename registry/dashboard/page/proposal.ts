@@ -2,52 +2,38 @@
 import type { StepView } from "../../../agent/api/adoption.ts";
 import type { ProposalPage, ProposedPort, ProposedWorkload } from "../../../agent/api/proposal.ts";
 import { h } from "./dom.ts";
+import { loadedView, nothing, type ViewKind } from "./view.ts";
 
 const ASK_AGAIN_MS = 3_000;
 const CALLERS_SHOWN_MAX = 20;
 
-export class ProposalPanel {
-  readonly element = h("section", { class: "proposal", "aria-label": "Proposal", hidden: true });
-  /** Opens and closes the panel. */
-  readonly button = h("button", { type: "button", class: "quiet-button" }, "Proposal");
-  readonly #steps = h("div");
-  readonly #body = h("div");
-  #shown = "";
-  #timer: ReturnType<typeof setTimeout> | undefined;
-
-  /** `graph` is hidden while the panel is open. */
-  constructor(graph: HTMLElement) {
-    this.element.append(h("h2", {}, "Proposal"), this.#steps, this.#body);
-    this.button.setAttribute("aria-pressed", "false");
-    this.button.addEventListener("click", () => {
-      graph.hidden = this.element.hidden;
-      this.element.hidden = !graph.hidden;
-      this.button.setAttribute("aria-pressed", `${graph.hidden}`);
-      void this.#load();
-    });
-  }
-
-  async #load(): Promise<void> {
-    if (this.element.hidden || !this.element.isConnected) return;
-    // The bar reports a server that does not answer, and a session that is over.
-    const answer = await fetch("/dashboard/proposal").catch(() => undefined);
-    if (answer?.ok === true) this.#show((await answer.json()) as ProposalPage);
-    clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => void this.#load(), ASK_AGAIN_MS);
-  }
-
-  #show(page: ProposalPage): void {
-    this.#steps.replaceChildren(h("ul", { class: "plain steps" }, ...page.steps.map(stepItem)));
-    const text = `${page.adopted.join()} ${page.yaml}`;
-    if (text === this.#shown) return; // keeps the reader's selection
-    this.#shown = text;
-    this.#body.replaceChildren(...(page.observed.length === 0 ? nothingYet() : parts(page)));
-  }
-}
+export const PROPOSAL: ViewKind = {
+  path: "proposal",
+  title: "Proposal",
+  about: "The Workloads and policies that meshctl adopt derives from the observed traffic.",
+  open(closed) {
+    const body = h("div");
+    let shown = "";
+    const show = (page: ProposalPage): HTMLElement[] => {
+      const text = `${page.adopted.join()} ${page.yaml}`;
+      // An unchanged proposal keeps the reader's selection.
+      if (text !== shown)
+        body.replaceChildren(...(page.observed.length === 0 ? nothingYet() : parts(page)));
+      shown = text;
+      return [h("ul", { class: "plain steps" }, ...page.steps.map(stepItem)), body];
+    };
+    const url = (): string => "/dashboard/proposal";
+    const view = loadedView({ url, everyMs: ASK_AGAIN_MS, show }, closed);
+    view.element.classList.add("proposal");
+    return view;
+  },
+};
 
 const nothingYet = (): readonly HTMLElement[] => [
-  h("p", {}, "No host has sent an observation. Run this as root on each joined host:"),
-  h("code", {}, "meshctl adopt --observe"),
+  nothing(
+    "No host has sent an observation. Run this as root on each joined host:",
+    "meshctl adopt --observe",
+  ),
 ];
 
 function parts({
@@ -74,7 +60,7 @@ function parts({
     h("div", { class: "cards" }, ...cards),
     ...(rows.length === 0
       ? []
-      : [h("h3", {}, "Left alone"), h("table", {}, h("tbody", {}, ...rows))]),
+      : [h("h2", {}, "Left alone"), h("table", {}, h("tbody", {}, ...rows))]),
     h("details", {}, h("summary", {}, "As YAML"), h("pre", { class: "mono" }, yaml)),
   ];
 }

@@ -7,6 +7,7 @@ import { post, type Session } from "./server.ts";
 const CALLBACK_PATH = "/dashboard/oidc/callback";
 const CLI_STATE_PREFIX = "cli.";
 const HANDLE_KEY = "ironmesh-login";
+const ADDRESS_KEY = "ironmesh-address";
 
 /** The provider's host name. Undefined: the mesh has none. */
 export async function providerName(): Promise<string | undefined> {
@@ -19,15 +20,17 @@ export async function visitProvider(): Promise<string | undefined> {
   const started = await post<{ handle: string; url: string }>("/dashboard/oidc/start", {});
   if (typeof started === "string") return started;
   sessionStorage.setItem(HANDLE_KEY, started.handle);
+  sessionStorage.setItem(ADDRESS_KEY, location.hash);
   location.assign(started.url);
   return undefined;
 }
 
-/** Takes the provider's answer out of the address bar. Undefined: the page was not opened by one. */
+/** Replaces the provider's answer in the address bar by the address from before the login. Undefined: the page was not opened by one. */
 export function takeAnswer(): URL | undefined {
   if (location.pathname !== CALLBACK_PATH) return undefined;
   const answer = new URL(location.href);
-  history.replaceState(null, "", "/dashboard/");
+  history.replaceState(null, "", `/dashboard/${sessionStorage.getItem(ADDRESS_KEY) ?? ""}`);
+  sessionStorage.removeItem(ADDRESS_KEY);
   return answer;
 }
 

@@ -14,6 +14,23 @@ export async function session(): Promise<Session | undefined> {
   return answer.ok ? ((await answer.json()) as Session) : undefined;
 }
 
+/** The answer, or the text of the error. Never rejects. */
+export async function get<T extends object>(
+  path: string,
+  signal?: AbortSignal,
+): Promise<T | string> {
+  try {
+    return await bodyOf<T>(await fetch(path, { signal: signal ?? null }));
+  } catch {
+    return "The server does not answer.";
+  }
+}
+
+async function bodyOf<T extends object>(answer: Response): Promise<T | string> {
+  const body = (await answer.json()) as T & { readonly error?: { readonly message: string } };
+  return answer.ok ? body : (body.error?.message ?? `the server answered ${answer.status}`);
+}
+
 /** The answer, or the server's words when it refuses. */
 export async function post<T extends object>(path: string, sent: object): Promise<T | string> {
   const answer = await fetch(path, {
@@ -21,8 +38,7 @@ export async function post<T extends object>(path: string, sent: object): Promis
     headers: { "content-type": "application/json" },
     body: JSON.stringify(sent),
   });
-  const body = (await answer.json()) as T & { readonly error?: { readonly message: string } };
-  return answer.ok ? body : (body.error?.message ?? `the server answered ${answer.status}`);
+  return bodyOf<T>(answer);
 }
 
 export const logIn = (token: string): Promise<Session | string> =>
@@ -38,16 +54,8 @@ export async function service(host: string): Promise<ServiceView | undefined> {
 }
 
 /** Why calls of an edge are refused; the server's words if it cannot tell. */
-export async function explain({
-  from,
-  to,
-}: NonNullable<EdgeView["explain"]>): Promise<ExplainAnswer | string> {
-  const answer = await fetch(`/dashboard/explain?${new URLSearchParams({ from, to })}`);
-  const body = (await answer.json()) as ExplainAnswer & {
-    readonly error?: { readonly message: string };
-  };
-  return answer.ok ? body : (body.error?.message ?? `the server answered ${answer.status}`);
-}
+export const explain = (edge: NonNullable<EdgeView["explain"]>): Promise<ExplainAnswer | string> =>
+  get<ExplainAnswer>(`/dashboard/explain?${new URLSearchParams(edge)}`);
 
 export interface LiveEvents {
   onView(view: LiveView): void;
@@ -77,6 +85,7 @@ export class Live {
   }
 
   set window(seconds: number) {
+    if (seconds === this.#windowSeconds) return;
     this.#windowSeconds = seconds;
     if (this.#socket?.readyState === WebSocket.OPEN)
       this.#socket.send(JSON.stringify({ window: seconds }));

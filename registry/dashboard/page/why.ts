@@ -16,7 +16,7 @@ export class Whys {
     const button = h("button", { type: "button", class: "link" }, "Why refused?");
     button.addEventListener("click", async () => {
       const command = `meshctl explain --from ${asked.from} --to ${asked.to}`;
-      const answer = await explain(asked).catch(() => "The server does not answer.");
+      const answer = await explain(asked);
       const lines = [...(typeof answer === "string" ? [answer] : reasonsIn(answer)), command];
       this.#told.set(id, lines);
       button.replaceWith(linesOf(lines));

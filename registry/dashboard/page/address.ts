@@ -1,0 +1,40 @@
+// The page's address: `#/VIEW?NAME=VALUE`. It is the only state of a view, so reload, Back and a shared link show the same thing.
+// Browsers never send the fragment, so service names stay out of the logs of proxies.
+import { type Child, h } from "./dom.ts";
+
+/** An undefined or empty value removes the parameter. */
+export type Params = { readonly [name: string]: string | undefined };
+
+export interface Address {
+  /** A view's path; empty for the graph. */
+  readonly path: string;
+  readonly params: URLSearchParams;
+}
+
+export function currentAddress(): Address {
+  const [, path = "", query = ""] = /^#?\/?([^?]*)\??(.*)$/s.exec(location.hash) ?? [];
+  return { path, params: new URLSearchParams(query) };
+}
+
+/** The `href` of a view. */
+export function addressOf(path: string, params: Params = {}): string {
+  const pairs = Object.entries(params).flatMap(([name, value]) => (value ? [[name, value]] : []));
+  const query = String(new URLSearchParams(pairs)).replaceAll("%2F", "/");
+  return `#/${path}${query === "" ? "" : `?${query}`}`;
+}
+
+/** The current address with these parameters changed. */
+export function addressWith(changes: Params): string {
+  const { path, params } = currentAddress();
+  return addressOf(path, { ...Object.fromEntries(params), ...changes });
+}
+
+export const link = (href: string, ...children: readonly Child[]): HTMLAnchorElement =>
+  h("a", { href }, ...children);
+
+/** Shows `href` at once. `replace` adds no entry to the history: use it while the user types. */
+export function go(href: string, how: "push" | "replace" = "push"): void {
+  if (href === (location.hash || "#/")) return;
+  history[how === "push" ? "pushState" : "replaceState"](null, "", href);
+  dispatchEvent(new HashChangeEvent("hashchange"));
+}

@@ -1,0 +1,156 @@
+// The frame around every view: the mesh's state in one sentence, the navigation, and the router that opens the view of the address.
+import type { GraphView, LiveView } from "../../../agent/api/edges.ts";
+import { addressOf, currentAddress, link } from "./address.ts";
+import { h, setAttribute, setText } from "./dom.ts";
+import { nameOf } from "./format.ts";
+import { windowOf } from "./graph-view.ts";
+import { VIEWS } from "./navigation.ts";
+import { Live, logOut, type Session } from "./server.ts";
+import { nothing, type View, type ViewKind } from "./view.ts";
+
+const UNKNOWN_VIEW: ViewKind = {
+  path: "unknown",
+  title: "No such view",
+  about: "The link may be incomplete, or it may come from another version of the server.",
+  open: () => ({ element: nothing("Choose a view in the navigation.") }),
+};
+
+export class Frame {
+  readonly element: HTMLElement;
+  readonly #live: Live;
+  readonly #over = new AbortController();
+  readonly #sentence = h("p", { class: "sentence", role: "status" });
+  readonly #pulse = h("span", { class: "pulse" });
+  readonly #hosts = h("span", { class: "hosts" });
+  readonly #links = new Map(VIEWS.map((kind) => [kind, link(addressOf(kind.path), kind.title)]));
+  readonly #heading = h("h1", { tabindex: -1 });
+  readonly #main = h("main");
+  #open: { kind: ViewKind; view: View; closing: AbortController } | undefined;
+  #last: LiveView | undefined;
+  #alarm: string | undefined;
+
+  constructor(session: Session, onOver: (reason?: string) => void) {
+    const { signal } = this.#over;
+    this.#live = new Live(session, windowOf(currentAddress().params), {
+      onView: (view) => this.#show(view),
+      onLost: () => this.#lost(),
+      onLoggedOut: () => {
+        this.#close();
+        onOver("Your session is over: log in again.");
+      },
+    });
+    const skip = h("button", { type: "button", class: "skip" }, "Skip to the content");
+    skip.addEventListener("click", () => this.#heading.focus());
+    const navigation = h("nav", { "aria-label": "Views" }, ...this.#links.values());
+    const header = h("header", {}, skip, this.#bar(session, onOver), navigation);
+    this.element = h("div", { class: "mesh" }, header, this.#main);
+    addEventListener("hashchange", () => this.route(), { signal });
+  }
+
+  /** Shows the current address. */
+  route(): void {
+    const { path, params } = currentAddress();
+    const kind = VIEWS.find((one) => one.path === path) ?? UNKNOWN_VIEW;
+    this.#live.window = windowOf(params);
+    if (kind === this.#open?.kind) {
+      this.#open.view.showParams?.(params);
+      return;
+    }
+    const before = this.#open;
+    before?.closing.abort();
+    const closing = new AbortController();
+    const view = kind.open(closing.signal);
+    this.#open = { kind, view, closing };
+    for (const [one, element] of this.#links) element.ariaCurrent = one === kind ? "page" : null;
+    this.#links.get(kind)?.scrollIntoView({ block: "nearest", inline: "center" });
+    setText(this.#heading, kind.title);
+    this.#main.className = kind.about === undefined ? "full" : "view";
+    const about = kind.about === undefined ? [] : [h("p", { class: "about" }, kind.about)];
+    this.#main.replaceChildren(this.#heading, ...about, view.element);
+    this.#main.scrollTop = 0;
+    // Screen readers announce the new view when its heading takes the focus.
+    if (before !== undefined) this.#heading.focus({ preventScroll: true });
+    this.#showTitle();
+    view.showParams?.(params);
+    if (this.#last !== undefined) view.showLive?.(this.#last);
+  }
+
+  #close(): void {
+    this.#live.close();
+    this.#over.abort();
+    this.#open?.closing.abort();
+    document.title = "Ironmesh";
+  }
+
+  #bar(session: Session, onOver: () => void): HTMLElement {
+    const out = h("button", { type: "button", class: "quiet-button" }, "Log out");
+    out.addEventListener("click", () => {
+      this.#close();
+      const over = (): void => onOver();
+      logOut(session).then(over, over);
+    });
+    const icon = h("img", { src: "/dashboard/icon.svg", alt: "", width: 28, height: 28 });
+    return h(
+      "div",
+      { class: "bar" },
+      h("a", { class: "brand", href: addressOf("") }, icon, "Ironmesh"),
+      this.#sentence,
+      h("span", { class: "grow" }),
+      h("span", { class: "liveness" }, this.#pulse, this.#hosts),
+      h("span", { class: "who" }, session.operator),
+      out,
+    );
+  }
+
+  #show(view: LiveView): void {
+    const { graph, mesh } = view;
+    this.#last = view;
+    this.element.classList.remove("stale");
+    setText(this.#hosts, `${mesh.connected}/${mesh.hosts} hosts, version ${mesh.version}`);
+    setAttribute(this.#pulse, "data-health", mesh.connected < mesh.hosts ? "degraded" : "ok");
+    const { text, health } = sentenceOf(graph);
+    setText(this.#sentence, text);
+    setAttribute(this.#sentence, "data-health", health);
+    this.#alarm = health === "failing" ? `✕ ${text}` : undefined;
+    this.#showTitle();
+    this.#open?.view.showLive?.(view);
+  }
+
+  /** The graph's tab names the failure. Other views keep their name, so the history stays readable. */
+  #showTitle(): void {
+    const { path, title } = this.#open?.kind ?? UNKNOWN_VIEW;
+    const plain = `${this.#alarm === undefined ? "" : "✕ "}${title} · Ironmesh`;
+    document.title = path === "" ? (this.#alarm ?? plain) : plain;
+  }
+
+  #lost(): void {
+    this.element.classList.add("stale");
+    setText(this.#sentence, "The server does not answer; shown is what it said last");
+    setAttribute(this.#sentence, "data-health", "degraded");
+    setAttribute(this.#pulse, "data-health", "failing");
+  }
+}
+
+/** The whole mesh in one sentence: what fails, by name. */
+function sentenceOf({ nodes, edges }: GraphView): { text: string; health: string } {
+  const name = (id: string): string => {
+    const node = nodes.find((one) => one.id === id);
+    return node === undefined ? id : nameOf(node);
+  };
+  const busy = edges.filter(({ health }) => health !== "idle");
+  for (const health of ["failing", "degraded"] as const) {
+    const [first, ...more] = busy.filter((edge) => edge.health === health);
+    if (first === undefined) continue;
+    const others = more.length === 0 ? "" : ` and ${more.length} more`;
+    const verb = more.length === 0 ? "is" : "are";
+    return {
+      text: `${name(first.source)} → ${name(first.destination)}${others} ${verb} ${health}`,
+      health,
+    };
+  }
+  if (busy.length === 0) return { text: "No traffic", health: "idle" };
+  return {
+    text: busy.length === 1 ? "The one edge is well" : `All ${busy.length} edges are well`,
+    health: "ok",
+  };
+}

@@ -1,0 +1,10 @@
+// The views, in the order of the navigation. The browser tests visit every one.
+import { GRAPH } from "./graph-view.ts";
+import { PROPOSAL } from "./proposal.ts";
+import type { ViewKind } from "./view.ts";
+
+export const VIEWS: readonly ViewKind[] = [
+  GRAPH,
+  // The proposal stays last: it matters only while a mesh is being adopted.
+  PROPOSAL,
+];
