@@ -4,6 +4,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { LogFields } from "../base/log.ts";
 import { SILENT_LOG } from "../base/log.ts";
+import { sha256Hex } from "../pki/sha256.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import { writeDurably } from "./durable-file.ts";
 import { type CompiledSources, DiskSnapshotStore, type Sources } from "./snapshot-store.ts";
@@ -59,6 +60,24 @@ test("an agent of another version compiles the sources anew instead of running t
   const updated = open("1.1.0");
   expect(await updated.loadCompiled()).toBeUndefined();
   expect(await updated.loadSources()).toEqual(sources);
+});
+
+test("an agent from before Telemetry finds a MeshConfig without its fields, and a newer one the true version", async () => {
+  const guard = { pathNormalization: { normalization: "STRICT" } };
+  const spec = { accessLogFile: "/dev/stdout", defaultProviders: { tracing: ["otel"] }, ...guard };
+  const body = JSON.stringify({ is: "resource", resource: { kind: "MeshConfig", spec } });
+  const hash = sha256Hex(body);
+  const manifest = { ...sources.manifest, payload: JSON.stringify({ units: ["h", hash] }) };
+  const version = { manifest, units: [...sources.units, { hash, body }] };
+  await store.save(version, compiled);
+  expect(await open().loadSources()).toEqual(version);
+  const older: Sources = JSON.parse(
+    readFileSync(path("sources.json"), "utf8").split("\n")[1] ?? "",
+  );
+  const seen = older.units[1]?.body ?? "";
+  expect(JSON.parse(seen).resource.spec).toEqual(guard);
+  expect(older.units.map((unit) => unit.hash)).toEqual(["h", sha256Hex(seen)]);
+  expect(JSON.parse(older.manifest.payload).units).toEqual(["h", sha256Hex(seen)]);
 });
 
 test("an update of the agent keeps the workloads' ports, which the rules in the kernel still name", async () => {

@@ -18,6 +18,7 @@ import {
   writeDurably,
 } from "./durable-file.ts";
 import type { HeldParts } from "./held-units.ts";
+import { forOlderAgents, type StoredSources, trueSources } from "./older-sources.ts";
 import { type ListPiece, listOf } from "./unit-list.ts";
 
 /** What the manifest of a version names, all of it. */
@@ -94,7 +95,7 @@ export class DiskSnapshotStore implements SnapshotStore {
     if (this.#isReadOnly) return;
     // First what is under way: the ack.
     await new Promise((resolve) => setImmediate(resolve));
-    await writeDurably(this.#path(SOURCES), seal(SOURCES, this.#build, sources));
+    await writeDurably(this.#path(SOURCES), seal(SOURCES, this.#build, forOlderAgents(sources)));
     const stored = withBuffers(compiled, (bytes) => Buffer.from(bytes).toString("base64"));
     await writeDurably(this.#path(COMPILED), seal(COMPILED, this.#build, stored));
     if (this.#hasChanges) await removeDurably(this.#path(CHANGES));
@@ -132,7 +133,8 @@ export class DiskSnapshotStore implements SnapshotStore {
 
   async loadSources(): Promise<Sources | undefined> {
     if (!this.#isReadOnly) await removeDrafts(this.#directory);
-    const saved = (await this.#load(SOURCES)) as Sources | undefined;
+    const stored = (await this.#load(SOURCES)) as StoredSources | undefined;
+    const saved = stored && trueSources(stored);
     if (saved !== undefined && !this.#hasChanges) this.#knownState = this.#fileState;
     return saved && this.#hasChanges ? withChanges(saved, await this.#loadChanges()) : saved;
   }

@@ -4,6 +4,7 @@ import type { Unit } from "../api/session.ts";
 import type { Log } from "../base/log.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import { type HeldUnits, heldUnit, openSources, type SlotEntry, unitsOf } from "./held-units.ts";
+import { isMeshConfig } from "./older-sources.ts";
 import { hashOfManifest, type SnapshotStore, type StoredChange } from "./snapshot-store.ts";
 import { changeBetween, type KeptManifest } from "./unit-list.ts";
 
@@ -126,7 +127,9 @@ export class VersionWriter {
 
 /** Bodies are canonical JSON, and these resources are always in the core. */
 const hasSecurityPolicy = ({ held }: RunningVersion, hashes: readonly string[]): boolean =>
-  hashes.some((hash) => held.core.get(hash)?.body.includes('"apiVersion":"security.istio.io/'));
+  hashes
+    .flatMap((hash) => held.core.get(hash) ?? [])
+    .some((unit) => unit.body.includes('"apiVersion":"security.istio.io/') || isMeshConfig(unit));
 
 /** All its units, in the manifest's order. */
 export function unitsIn(

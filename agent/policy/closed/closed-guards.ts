@@ -3,6 +3,7 @@ import { isMapping, type Mapping } from "../../api/metadata.ts";
 import { isPortText } from "../../api/policy-values.ts";
 import { readAlternatives, readSelector } from "./closed-authorization.ts";
 import type { DocumentReader, Place } from "./document-reader.ts";
+import { REPORTING_FIELDS } from "./enforced-fields.ts";
 
 /** An unknown mode is STRICT. `isUnsure`: whom or which ports it is for cannot be read, and the order among PeerAuthentications hangs
  *  on that; then only a DENY policy for callers without an identity says the same to all that may be meant. */
@@ -126,13 +127,6 @@ export function closedConcurrencyLimit(
   return reader.count === before;
 }
 
-/** Fields of a MeshConfig that only report traffic. An agent that does not know them still enforces the guards beside them. */
-const REPORTING_FIELDS = [
-  "defaultProviders",
-  "accessLogFile",
-  "accessLogFormat",
-  "accessLogEncoding",
-];
 /** Fields of a MeshConfig that guard no workload: an agent that does not know them can leave them out. */
 const OPEN_MESH_FIELDS = ["outboundTrafficPolicy", "extensionProviders", ...REPORTING_FIELDS];
 export const guardsNobody = (spec: unknown): boolean =>

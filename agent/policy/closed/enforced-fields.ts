@@ -345,6 +345,14 @@ const TELEMETRY: Fields = {
   "MeshConfig.extensionProviders.opentelemetry": "mapping",
 };
 
+/** Fields of a MeshConfig that only report traffic. An agent that does not know them still enforces the guards beside them. */
+export const REPORTING_FIELDS = [
+  "defaultProviders",
+  "accessLogFile",
+  "accessLogFormat",
+  "accessLogEncoding",
+];
+
 const KINDS_OF_EVERY_AGENT = [
   ...["VirtualService", "DestinationRule", "ServiceEntry", "WorkloadEntry"].flatMap((kind) =>
     ["v1", "v1beta1", "v1alpha3"].map((version) => `networking.istio.io/${version}/${kind}`),
