@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { compileCallFilter } from "../agent/api/call-filter.ts";
-import type { AuditResponse, OperatorResponse } from "../agent/api/operator-api.ts";
+import type { AuditResponse, ListResponse, OperatorResponse } from "../agent/api/operator-api.ts";
 import { SPEAKS_WATCHES, type Watch, type WatchResponse } from "../agent/api/watches.ts";
 import { recordedCall } from "../agent/base/logged-call.ts";
 import { UNKNOWN_PARTY } from "../agent/observe/request-metrics.ts";
@@ -121,12 +121,38 @@ test("only a tap role of the namespace sees calls, the audit has each watch, and
     what: expect.stringMatching(/^tap web.default.mesh .*PUT/),
   });
   expect((await post(ann, "/calls", { ticket })).status).toBe(200);
+  expect(asked.at(-1)?.holder).not.toBe(asked[0]?.holder);
   expect((await post(mesh.operatorToken, "/calls", { ticket })).status).toBe(409);
   await mesh.ask("PUT", "/v1/operators/ann/roles", { roles: ["tap:other"] });
   expect((await post(ann, "/calls", { ticket })).status).toBe(403);
   mesh.jump(TICKET_MS);
   expect((await post(ann, "/calls", { ticket })).status).toBe(409);
   mesh.jump(-TICKET_MS);
+});
+
+test("only an admin reads the headers of providers, and a reader's copy cannot be applied", async () => {
+  const place = { service: "web.default.mesh", port: 80 };
+  const headers = [{ name: "api-key", value: "s3cret" }];
+  const extensionProviders = [
+    { name: "a", opentelemetry: { ...place, http: { headers } } },
+    { name: "b", envoyOtelAls: { ...place, grpc: { initialMetadata: headers } } },
+    {
+      name: "c",
+      envoyExtAuthzHttp: { ...place, includeAdditionalHeadersInCheck: { key: "s3cret" } },
+    },
+  ];
+  const metadata = { name: "mesh", namespace: "istio-system" };
+  const config = { apiVersion: "ironmesh.dev/v1", kind: "MeshConfig", metadata };
+  const written = [{ ...config, spec: { extensionProviders } }];
+  await mesh.ask("POST", "/v1/apply?force=1", { documents: written });
+  const path = "/v1/resources?kind=MeshConfig";
+  const read = async (operator: string) =>
+    (await ask<ListResponse>(mesh.registry, "GET", path, undefined, { operator })).body.resources;
+  expect(JSON.stringify(await read(mesh.operatorToken)).match(/s3cret/g)).toHaveLength(3);
+  const documents = await read(await operator("reader", "write:default"));
+  expect(JSON.stringify(documents)).not.toContain("s3cret");
+  const { body } = await mesh.ask("POST", "/v1/apply", { documents });
+  expect(JSON.stringify(body).match(/write the true value/g)).toHaveLength(3);
 });
 
 test("a log directory inside the state directory is refused", () => {

@@ -4,6 +4,7 @@
 import * as z from "zod";
 import { logProviders, meshFormat, meshLogFields } from "./log-providers.ts";
 import { openTelemetryProvider } from "./otlp-provider.ts";
+import { HIDDEN_REASON, HIDDEN_VALUE } from "./provider-headers.ts";
 import { providerService } from "./provider-service.ts";
 import { across, duration, fields, filledList, list, nonEmpty } from "./schema-parts.ts";
 
@@ -140,6 +141,7 @@ function fixedHeaders(
     if (!/^[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,256}$/.test(name))
       report("is not the name of a header", name);
     if (!/^[\x20-\x7e]{0,4096}$/.test(value)) report("must be printable ASCII", name);
+    if (value === HIDDEN_VALUE) report(HIDDEN_REASON, name);
     if (value.includes("%"))
       report("is not supported yet: `%`, which begins Envoy's operators", name);
   }

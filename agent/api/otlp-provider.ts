@@ -1,6 +1,7 @@
 // `extensionProviders[].opentelemetry` of the MeshConfig: a collector that receives OTLP.
 // https://istio.io/latest/docs/reference/config/istio.mesh.v1alpha1/#MeshConfig-ExtensionProvider-OpenTelemetryTracingProvider
 import * as z from "zod";
+import { HIDDEN_REASON, HIDDEN_VALUE } from "./provider-headers.ts";
 import { providerService } from "./provider-service.ts";
 import { across, duration, fields, filledList, list } from "./schema-parts.ts";
 
@@ -21,7 +22,8 @@ const headers = list(
       value: z
         .string()
         .regex(/^[\x20-\x7e]{0,2048}$/, { error: "must be at most 2048 of printable ASCII" })
-        .describe("Its value. All agents and all operators can read it."),
+        .refine((value) => value !== HIDDEN_VALUE, { error: HIDDEN_REASON })
+        .describe("Its value. Admins and all agents can read it."),
     },
     { notYet: { envName: "write `value`, or let a collector of yours add the secret" } },
   ),

@@ -5,7 +5,7 @@ import type { AccessRecord } from "../base/logged-call.ts";
 export const SPEAKS_WATCHES = "watches";
 /** An agent forgets a watch that is not read for this long. */
 export const WATCH_LEASE_MS = 15_000;
-/** At one agent. */
+/** At one agent. When all are taken, the operator that holds most gives way. */
 export const WATCHES_MAX = 8;
 /** Calls a second, of one watch at one host. */
 export const WATCH_RATE_MAX = 500;
@@ -71,6 +71,8 @@ export type HostCalls =
 /** What a server asks an agent for. */
 export interface Watch {
   readonly id: string;
+  /** The same for all watches of one operator. */
+  readonly holder?: string | undefined;
   readonly kind: WatchKind;
   /** In CEL (call-filter.ts). */
   readonly filter: string;

@@ -30,8 +30,8 @@ const ANSWER_WITHIN_MS = 2_000;
 export class WatchDesk {
   readonly #deps: WatchDeskDeps;
   readonly #hasRoom: (watch: Watch) => boolean;
-  /** When each watch was read last. */
-  readonly #readMs = new Map<string, number>();
+  /** By the watch's id, the oldest first. */
+  readonly #places = new Map<string, { readonly holder: string; readonly readMs: number }>();
   readonly #asking = new Map<number, (calls: ThreadCalls) => void>();
   #turn = 0;
 
@@ -45,13 +45,14 @@ export class WatchDesk {
     const watch = parseWatch(asked);
     if (watch === undefined) return err("it cannot read this watch: upgrade it");
     const nowMs = this.#deps.clock.nowMs();
-    for (const [id, readMs] of this.#readMs)
-      if (nowMs - readMs >= WATCH_LEASE_MS) this.#readMs.delete(id);
-    const isNew = !this.#readMs.has(watch.id);
-    if (isNew && this.#readMs.size >= WATCHES_MAX)
+    for (const [id, { readMs }] of this.#places)
+      if (nowMs - readMs >= WATCH_LEASE_MS) this.#places.delete(id);
+    const { holder = "" } = watch;
+    const isNew = !this.#places.has(watch.id);
+    if (isNew && !this.#makeRoom(holder))
       return err(`it serves ${WATCHES_MAX} watches already; each ends 15 s after its command`);
     if (isNew) this.#deps.log.info("an operator watches calls", { kind: watch.kind });
-    this.#readMs.set(watch.id, nowMs);
+    this.#places.set(watch.id, { holder, readMs: nowMs });
     const answers = await this.#ask(isNew ? watch : { ...watch, tail: 0 });
     if (answers.length === 0) return err("its data threads did not answer");
     // Each line begins with its start time.
@@ -71,6 +72,15 @@ export class WatchDesk {
       skipped: answers.reduce((sum, one) => sum + one.skipped, left),
       isLogged: answers.some((one) => one.isLogged),
     });
+  }
+
+  /** Takes the place from an operator that then still has as many as `holder`, so two operators never take turns at one place. */
+  #makeRoom(holder: string): boolean {
+    if (this.#places.size < WATCHES_MAX) return true;
+    const held = Map.groupBy(this.#places.keys(), (id) => this.#places.get(id)?.holder);
+    const [most = []] = [...held.values()].sort((a, b) => b.length - a.length);
+    const own = held.get(holder)?.length ?? 0;
+    return most.length > own + 1 && this.#places.delete(most[0] ?? "");
   }
 
   heard(turn: number, calls: ThreadCalls): void {
@@ -104,6 +114,7 @@ function parseWatch(value: unknown): Watch | undefined {
   const isWatch =
     typeof id === "string" &&
     isWithin(id.length, 1, 64) &&
+    (watch.holder === undefined || typeof watch.holder === "string") &&
     (kind === "tap" || kind === "logs") &&
     (direction === "inbound" || direction === "outbound") &&
     isWithin(watch.rate, 1, WATCH_RATE_MAX) &&

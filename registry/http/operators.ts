@@ -21,6 +21,7 @@ import {
   type SourceStatus,
   type ValidateResponse,
 } from "../../agent/api/operator-api.ts";
+import { withoutProviderHeaders } from "../../agent/api/provider-headers.ts";
 import { isAdmin, type Role, writtenBy } from "../../agent/api/roles.ts";
 import { laterCheck } from "../people/later-changes.ts";
 import { writerCheck } from "../people/writer-rules.ts";
@@ -147,7 +148,8 @@ function resourceRoutes(deps: OperatorRoutesDeps) {
             (namespace === undefined || document.metadata.namespace === namespace) &&
             (name === undefined || document.metadata.name === name),
         );
-      return c.json({ version, resources: chosen } satisfies ListResponse);
+      const shown = isAdmin(c.get("roles")) ? chosen : chosen.map(withoutProviderHeaders);
+      return c.json({ version, resources: shown } satisfies ListResponse);
     })
     .delete("/v1/resources/:apiVersion/:kind/:namespace/:name", async (c) => {
       const roles = c.get("roles");

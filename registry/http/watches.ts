@@ -116,11 +116,12 @@ export function watchRoutes(deps: WatchRoutesDeps) {
       const plan = permittedPlan(c, deps, request);
       if (!plan.ok) return plan.error;
       const id = hashOfSecret(JSON.stringify([c.get("operator"), request]));
+      const holder = hashOfSecret(c.get("operator"));
       const share = Math.floor(ANSWER_CHARS_MAX / plan.value.hosts.size);
       const charsMax = Math.max(LINE_BYTES_MAX, Math.min(WATCH_CHARS_MAX, share));
       const { kind, rate, tail } = request;
       const asked = [...plan.value.hosts].map(([host, own]) =>
-        askHost(hub, host, { ...own, id, kind, rate, tail, charsMax }),
+        askHost(hub, host, { ...own, id, holder, kind, rate, tail, charsMax }),
       );
       return c.json({
         hosts: await Promise.all(asked),

@@ -7,6 +7,8 @@ import { err, ok, type Result } from "../../agent/base/result.ts";
 const ANSWER_WITHIN_MS = 3_000;
 /** Questions to one agent at once. */
 const QUESTIONS_MAX = 16;
+/** Answers that an agent may owe. An agent that was frozen sends them all at once. */
+const OWED_MAX = 256;
 
 /** The error says why there is no answer, and what to do. */
 export type DecisionFound = Result<DecisionAnswer, string>;
@@ -24,7 +26,8 @@ export class AgentQuestions<T> {
     { readonly timer: Timer; settle(found: Result<T, string>): void }
   >();
   #turn = 0;
-  /** Questions that were answered in time. */
+  #owed = 0;
+  /** Answers that were asked for, also late ones. */
   answered = 0;
 
   constructor(timers: Timers) {
@@ -36,6 +39,7 @@ export class AgentQuestions<T> {
     if (this.#open.size >= QUESTIONS_MAX)
       return Promise.resolve(err("its agent is being asked too much at once: ask again"));
     const turn = ++this.#turn;
+    this.#owed = Math.min(this.#owed + 1, OWED_MAX);
     return new Promise((settle) => {
       const timer = this.#timers.after(ANSWER_WITHIN_MS, () =>
         this.#settle(turn, err("its agent did not answer in time: ask again")),
@@ -46,7 +50,10 @@ export class AgentQuestions<T> {
   }
 
   heard({ turn, answer, error }: Reply<T>): void {
-    if (this.#open.has(turn)) this.answered++;
+    if (this.#owed > 0) {
+      this.#owed--;
+      this.answered++;
+    }
     const why = `its agent says: ${error ?? "nothing"}`;
     this.#settle(turn, answer === undefined ? err(why) : ok(answer));
   }
