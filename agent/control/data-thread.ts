@@ -3,6 +3,7 @@
 import type { Clock, Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import type { ThreadCalls } from "../observe/call-watches.ts";
+import type { TableView } from "../observe/prometheus.ts";
 import type { SeriesAnnouncement } from "../observe/series.ts";
 import type { LeftBehind } from "../os/left-behind.ts";
 import type { KeptDescriptor } from "../os/notify.ts";
@@ -55,9 +56,8 @@ export interface DataThreadsDeps {
 }
 
 /** One thread's numbers and what they are called. */
-export interface ThreadSeries {
-  readonly memory: SharedArrayBuffer;
-  readonly series: SeriesAnnouncement[];
+export interface ThreadSeries extends TableView {
+  series: SeriesAnnouncement[];
 }
 
 /** Threads that come and go. */

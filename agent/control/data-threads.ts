@@ -206,7 +206,14 @@ export class DataThreads {
         thread.descriptors = message.descriptors;
         thread.belongings = message.belongings;
         thread.tid = message.tid;
-        thread.series = { memory: message.series, series: thread.series?.series ?? [] };
+        thread.series = {
+          memory: message.series,
+          series: thread.series?.series ?? [],
+          free: (dropped) => {
+            if (this.#threads.includes(thread))
+              thread.handle.send({ type: "free_series", dropped });
+          },
+        };
         return;
       case "series":
         thread.series?.series.push(message.series);

@@ -8,9 +8,9 @@ import { SeededRandom } from "../base/clock.ts";
 import { SILENT_LOG } from "../base/log.ts";
 import { EdgeSummary } from "../observe/edges.ts";
 import { RequestFamily, type Traffic, UNKNOWN_PARTY } from "../observe/request-metrics.ts";
-import { type SeriesAnnouncement, SeriesTable } from "../observe/series.ts";
+import { type DroppedSeries, type SeriesAnnouncement, SeriesTable } from "../observe/series.ts";
 import { metricItems } from "../protocol/otlp/metric-items.ts";
-import { MetricsExport } from "./metrics-export.ts";
+import { MetricsExport, SWEEP_EVERY_MS } from "./metrics-export.ts";
 
 const STATUS = {
   ...{ agentVersion: "1.2.3", server: { isConnected: true }, problems: [] },
@@ -18,10 +18,9 @@ const STATUS = {
 };
 
 function agent(cells = 8_192) {
-  const series: SeriesAnnouncement[] = [];
   const warnings: string[] = [];
   const sent: { text: string; points: number }[] = [];
-  const sums = { count: 0 };
+  const sums = { count: 0, failing: 0 };
   const clock = new VirtualClock();
   const metrics = new MetricsExport(
     { stateDir: "", metricsScrapers: [], outputCerts: undefined, connectionsMax: 1 },
@@ -35,17 +34,22 @@ function agent(cells = 8_192) {
       control: () => undefined,
       series: () => {
         sums.count++;
+        if (sums.failing-- > 0) throw new Error("a bug");
         return tables;
       },
       status: () => STATUS as unknown as AgentStatus,
       isReady: () => true,
     },
   );
-  const table = new SeriesTable({ cells }, (one) => {
-    series.push(one);
+  const table: SeriesTable = new SeriesTable({ cells }, (one): void => {
+    view.series.push(one);
     metrics.noteSeries(one);
   });
-  const tables = [{ memory: table.memory, series }];
+  const view = {
+    ...{ memory: table.memory, series: [] as SeriesAnnouncement[] },
+    free: (dropped: DroppedSeries) => table.free(dropped),
+  };
+  const tables = [view];
   const call = (
     from: string,
     to: string,
@@ -72,7 +76,22 @@ function agent(cells = 8_192) {
       await new Promise((resolve) => setImmediate(resolve));
     }
   };
-  return { declare, pass, sent, sums, metrics, table, tables, warnings, call, scrape };
+  /** Lets an hour pass, as if a table were half full. */
+  const sweep = async (meanwhile = () => {}) => {
+    metrics.noteSeries({
+      index: 2 ** 17,
+      name: "",
+      type: "counter",
+      labels: {},
+      buckets: undefined,
+    });
+    await import("../observe/idle-series.ts");
+    await pass(2_000);
+    meanwhile();
+    clock.pass(SWEEP_EVERY_MS - 2_000);
+    await pass(2_000);
+  };
+  return { declare, pass, sweep, sent, sums, metrics, table, tables, warnings, call, scrape };
 }
 
 /** Of the lines of one metric that contain all parts. */
@@ -204,4 +223,57 @@ test("a Telemetry cannot forge a measured label, set a reserved one, or use an e
         readResources(forMesh(`{ overrides: [{ tagOverrides: { ${tag} } }] }`), "t.yaml"),
       ),
     ).toContain(reason);
+});
+
+test("an export that throws does not end the later ones", async () => {
+  const { declare, call, pass, sent, sums } = agent();
+  call("x", "client");
+  sums.failing = 1;
+  await declare(forClient("{ providers: [{ name: otel }], reportingInterval: 1s }"));
+  await pass(5_000);
+  expect(sent.length).toBeGreaterThan(0);
+});
+
+test("idle series make room for new ones, and an old counter never writes into their cells", async () => {
+  const { table, tables, metrics, call, scrape, sweep } = agent();
+  const held = table.counter("istio_tcp_sent_bytes_total", { reporter: "source" });
+  held.add(7);
+  table.counter("ironmesh_bugs_total").add();
+  for (let i = 0; i < 120; i++) call(`old-${i}`, "web");
+  const graph = new EdgeSummary();
+  graph.take(tables);
+  expect(metrics.troubles[0]).toBeDefined();
+  await sweep();
+  expect(metrics.troubles[0]).toBeUndefined();
+  for (let i = 0; i < 90; i++) call(`new-${i}`, "web");
+  held.add(2);
+  const text = await scrape();
+  expect(text).not.toMatch(/old-|overflow="true"/);
+  expect(sumOf(text, "istio_requests_total")).toBe(90);
+  expect(sumOf(text, "istio_request_bytes_count")).toBe(90);
+  expect(sumOf(text, "istio_tcp_sent_bytes_total")).toBe(2);
+  expect(text).toContain("\nironmesh_bugs_total 1\n");
+  const names = graph.take(tables).edges.map(({ source }) => source.workload);
+  expect(names.filter((name) => name.startsWith("new-"))).toHaveLength(90);
+});
+
+test("an idle series stays while an export adds it to a busy one, and a count during the sweep survives", async () => {
+  const { declare, table, tables, call, scrape, sweep } = agent();
+  const tags = "source_workload: { operation: REMOVE }";
+  await declare(forClient(`{ overrides: [{ tagOverrides: { ${tags} } }] }`));
+  for (const from of ["idle", "busy"]) call(from, "client");
+  call("x", "neighbour");
+  const graph = new EdgeSummary();
+  graph.take(tables);
+  for (const view of tables)
+    view.free = (dropped) => {
+      call("x", "neighbour");
+      table.free(dropped);
+    };
+  await sweep(() => call("busy", "client"));
+  const text = await scrape();
+  expect(sumOf(text, "istio_requests_total", 'destination_workload="client"')).toBe(3);
+  expect(sumOf(text, "istio_requests_total", 'destination_workload="neighbour"')).toBe(1);
+  const callers = graph.take(tables).edges.map(({ source }) => source.workload);
+  expect(callers.sort()).toEqual(["busy", "x"]);
 });

@@ -1,11 +1,12 @@
 // How an agent's metrics leave the host. Each way loads its code at its first use, so an agent that is not scraped pays nothing.
 import type { AgentStatus, Trouble } from "../api/admin.ts";
-import type { Clock, Random, Timers } from "../base/clock.ts";
+import type { Clock, Random, Timer, Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import type { AgentFacts } from "../observe/agent-metrics.ts";
+import type { IdleSeries } from "../observe/idle-series.ts";
 import { MetricRules } from "../observe/metric-rules.ts";
 import { type Family, prometheusPieces, type TableView } from "../observe/prometheus.ts";
-import { isOverflow, type SeriesAnnouncement } from "../observe/series.ts";
+import { isOverflow, SERIES_TABLE_DEFAULTS, type SeriesAnnouncement } from "../observe/series.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import type { AgentOptions } from "./agent-options.ts";
 import type { Control } from "./control.ts";
@@ -37,8 +38,12 @@ export interface MetricsExportDeps extends Pick<MetricsPusherDeps, "send"> {
 
 const OVERFLOW: Trouble = {
   found: 'the table of metric series is full: new series lose labels and get overflow="true"',
-  next: "`meshctl upgrade` empties it and keeps connections open; see docs/metrics.md#cardinality",
+  next: "idle series are freed within two hours, and `meshctl upgrade` frees all at once; see docs/metrics.md#cardinality",
 };
+
+/** Sweeps begin when a table is half full. Until then a rare series keeps its count, and the agent needs no timer. */
+const SWEEP_FROM_CELLS = SERIES_TABLE_DEFAULTS.cells / 2;
+export const SWEEP_EVERY_MS = 3_600_000;
 
 export class MetricsExport {
   readonly #config: MetricsConfig;
@@ -52,6 +57,9 @@ export class MetricsExport {
   #summed: Promise<unknown> = Promise.resolve();
   /** A sum that has not begun. */
   #nextSum: Promise<Family[]> | undefined;
+  #sumsRunning = 0;
+  #idle: IdleSeries | undefined;
+  #sweep: Timer | undefined;
   #hasOverflowed = false;
   #isStopped = false;
 
@@ -82,10 +90,11 @@ export class MetricsExport {
   async #families(collector: string | undefined): Promise<Family[]> {
     const { stateFamilies, threadFamilies } = await import("../observe/agent-metrics.ts");
     const facts = this.#facts();
-    return [
-      ...(await threadFamilies(facts.tables, this.#rules.relabelFor(collector))),
-      ...(this.#rules.getsAgentMetrics(collector) ? stateFamilies(facts) : []),
-    ];
+    this.#sumsRunning++;
+    const summed = await threadFamilies(facts.tables, this.#rules.relabelFor(collector)).finally(
+      () => this.#sumsRunning--,
+    );
+    return [...summed, ...(this.#rules.getsAgentMetrics(collector) ? stateFamilies(facts) : [])];
   }
 
   follow(snapshot: Snapshot): Promise<void> {
@@ -142,8 +151,37 @@ export class MetricsExport {
     this.#outputCerts?.useKeys(this.#keys);
   }
 
-  /** Logs the first series that did not fit. */
-  noteSeries({ name, labels }: SeriesAnnouncement): void {
+  #sweepAfter(ms: number): void {
+    const { timers, log } = this.#deps;
+    this.#sweep = timers.after(ms, () => {
+      this.#sweepAfter(SWEEP_EVERY_MS);
+      this.#freeIdleSeries().catch((cause: unknown) =>
+        log.error("failed to free idle metric series", { cause: String(cause) }),
+      );
+    });
+  }
+
+  async #freeIdleSeries(): Promise<void> {
+    const { IdleSeries } = await import("../observe/idle-series.ts");
+    const deps = this.#deps;
+    this.#idle ??= new IdleSeries({
+      // An old process reports the growth of its cells by their indexes, so its tables stay as they are.
+      tables: () => (this.#isStopped ? [] : deps.series()),
+      grouping: () => this.#rules.grouping(),
+      isSumming: () => this.#sumsRunning > 0,
+      pause: () => new Promise((resolve) => deps.timers.after(1, resolve)),
+    });
+    const count = await this.#idle.sweep();
+    if (count === 0) return;
+    deps.log.info("freed idle metric series", { count });
+    this.#hasOverflowed &&= deps
+      .series()
+      .some(({ series }) => series.some((one) => isOverflow(one.labels)));
+  }
+
+  /** Starts the sweeps of idle series, and logs the first series that did not fit. */
+  noteSeries({ name, labels, index }: SeriesAnnouncement): void {
+    if (index >= SWEEP_FROM_CELLS && this.#sweep === undefined) this.#sweepAfter(0);
     if (this.#hasOverflowed || !isOverflow(labels)) return;
     this.#hasOverflowed = true;
     const service = labels["destination_service"];

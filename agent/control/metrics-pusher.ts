@@ -50,27 +50,32 @@ export class MetricsPusher {
 
   #wait(run: Run, intervals = 1): void {
     run.timer = this.#deps.timers.after(intervals * run.target.intervalMs, () => {
-      this.#deps
-        .items(run.target.collector.name)
-        .then((items) => this.#hand(run, items))
-        .catch((cause: unknown) =>
-          this.#deps.log.error("the export of metrics has stopped", { cause: String(cause) }),
-        );
+      void this.#export(run)
+        .catch((cause: unknown) => {
+          const collector = run.target.collector.name;
+          this.#deps.log.error("an export of metrics failed", { collector, cause: String(cause) });
+        })
+        .then(() => this.#isWanted(run) && this.#wait(run));
     });
   }
 
-  #hand(run: Run, items: Iterator<MetricItem>): void {
-    if (this.#runs.get(keyOf(run.target)) !== run) return;
-    for (let bytes = 0; bytes < BURST_BYTES; ) {
+  #isWanted(run: Run): boolean {
+    return this.#runs.get(keyOf(run.target)) === run;
+  }
+
+  async #export(run: Run): Promise<void> {
+    const items = await this.#deps.items(run.target.collector.name);
+    for (let bytes = 0; this.#isWanted(run); ) {
       const next = items.next();
-      if (next.done) {
-        this.#wait(run);
-        return;
-      }
+      if (next.done) return;
       this.#deps.send(run.target.collector, next.value);
       bytes += next.value[0].length;
+      if (bytes < BURST_BYTES) continue;
+      bytes = 0;
+      await new Promise<void>((resolve) => {
+        run.timer = this.#deps.timers.after(PAUSE_MS, resolve);
+      });
     }
-    run.timer = this.#deps.timers.after(PAUSE_MS, () => this.#hand(run, items));
   }
 }
 

@@ -6,7 +6,7 @@ import type { HeartbeatPlan } from "../membership/heartbeats.ts";
 import type { AccessLogMode } from "../observe/access-log.ts";
 import type { ThreadCalls } from "../observe/call-watches.ts";
 import type { Decision } from "../observe/decision-book.ts";
-import type { SeriesAnnouncement } from "../observe/series.ts";
+import type { DroppedSeries, SeriesAnnouncement } from "../observe/series.ts";
 import type { Belongings } from "../os/ffi.ts";
 import type { CallEnds, CallKnown } from "../os/forgotten-calls.ts";
 import type { HeartbeatPorts } from "../os/heartbeat-sockets.ts";
@@ -140,6 +140,7 @@ export type ToThread =
   | { readonly type: "debug"; readonly isOn: boolean }
   /** Answered by `watch`. */
   | { readonly type: "watch"; readonly turn: number; readonly watch: Watch }
+  | { readonly type: "free_series"; readonly dropped: DroppedSeries }
   /** To the first thread alone: an encoded OTLP Metric with that many data points. */
   | {
       readonly type: "metric";

@@ -2,7 +2,7 @@
 // answered by the main thread, which carries no traffic.
 
 import type { AgentCertificate, AgentStatus, LookedUpName } from "../api/admin.ts";
-import { ADMIN_PATHS } from "../api/admin.ts";
+import { ADMIN_PATHS, ISTIO_METRICS_PATH } from "../api/admin.ts";
 import type { DecisionAnswer } from "../api/decisions.ts";
 import type { MembersAnswer } from "../api/gossip.ts";
 import { isLogLevel, type LogLevel } from "../base/log.ts";
@@ -55,13 +55,9 @@ const text = (
 /** For the metrics port: nothing here tells configuration or changes anything. */
 export function answerMetrics(source: AdminSource, method: string, target: string): AdminAnswer {
   if (method !== "GET" && method !== "HEAD") return text(405, "GET only\n");
-  const { pathname: path, searchParams } = URL.parse(target, "http://metrics") ?? {};
-  if (path === ADMIN_PATHS.metrics || path === "/stats/prometheus") {
-    const unit = searchParams?.get("unit") ?? "milliseconds";
-    return unit === "milliseconds" || unit === "seconds"
-      ? text(200, source.metrics(unit === "seconds"), PROMETHEUS_TEXT)
-      : text(400, "unit must be milliseconds or seconds\n");
-  }
+  const path = URL.parse(target, "http://metrics")?.pathname;
+  if (path === ADMIN_PATHS.metrics || path === ISTIO_METRICS_PATH)
+    return text(200, source.metrics(path === ADMIN_PATHS.metrics), PROMETHEUS_TEXT);
   if (path === ADMIN_PATHS.ready) {
     return source.isReady()
       ? text(200, "ready\n")

@@ -10,7 +10,7 @@ import {
   UNKNOWN,
 } from "../api/edges.ts";
 import type { TableView } from "./prometheus.ts";
-import { isOverflow, type SeriesAnnouncement, type SeriesLabels } from "./series.ts";
+import { cellsOf, isOverflow, type SeriesAnnouncement, type SeriesLabels } from "./series.ts";
 
 export interface EdgesTaken {
   readonly edges: readonly EdgeSample[];
@@ -45,7 +45,8 @@ interface Followed {
 
 interface FollowedTable {
   readonly cells: Float64Array;
-  readonly series: Followed[];
+  readonly list: TableView["series"];
+  readonly series: Map<SeriesAnnouncement, Followed>;
   announced: number;
 }
 
@@ -58,6 +59,7 @@ export class EdgeSummary {
   /** What came since the last call, busiest edges first; each table's first call tells all it ever counted.
    *  A table that is missing once must not come back. */
   take(tables: readonly TableView[]): EdgesTaken {
+    const hasNewLists = tables.some((one) => this.#tables.get(one.memory)?.list !== one.series);
     for (const table of tables) this.#read(table);
     const current = new Set(tables.map(({ memory }) => memory));
     for (const memory of this.#tables.keys()) if (!current.has(memory)) this.#tables.delete(memory);
@@ -69,27 +71,42 @@ export class EdgeSummary {
     const omitted = left.reduce((sum, edge) => sum + edge.weight, this.#nobody.weight);
     for (const edge of busy) edge.clear();
     this.#nobody.clear();
+    if (hasNewLists) this.#forgetUnusedEdges();
     return { edges, omitted };
   }
 
   #read({ memory, series }: TableView): void {
-    let table = this.#tables.get(memory);
-    if (table === undefined) {
-      table = { cells: new Float64Array(memory), series: [], announced: 0 };
-      this.#tables.set(memory, table);
-    }
+    const before = this.#tables.get(memory);
+    const table: FollowedTable =
+      before?.list === series
+        ? before
+        : { cells: new Float64Array(memory), list: series, series: new Map(), announced: 0 };
+    this.#tables.set(memory, table);
     for (; table.announced < series.length; table.announced++) {
-      const announced = series[table.announced];
-      if (announced !== undefined) this.#follow(table, announced);
+      const announced = series[table.announced] as SeriesAnnouncement;
+      const followed = before?.series.get(announced) ?? this.#follow(announced);
+      if (followed !== undefined) table.series.set(announced, followed);
     }
-    for (const one of table.series) grow(one, table.cells);
+    for (const one of table.series.values()) grow(one, table.cells);
   }
 
-  #follow(table: FollowedTable, { name, labels, index, buckets }: SeriesAnnouncement): void {
+  #follow({ name, labels, index, buckets }: SeriesAnnouncement): Followed | undefined {
     const add = adderOf(name, labels);
-    if (add === undefined) return;
-    const seen = new Float64Array(buckets === undefined ? 1 : buckets.length + 2);
-    table.series.push({ index, seen, edge: this.#edgeOf(labels), add });
+    return (
+      add && {
+        index,
+        seen: new Float64Array(cellsOf({ buckets })),
+        edge: this.#edgeOf(labels),
+        add,
+      }
+    );
+  }
+
+  #forgetUnusedEdges(): void {
+    const used = new Set<Tally>();
+    for (const { series } of this.#tables.values())
+      for (const { edge } of series.values()) used.add(edge);
+    for (const [key, edge] of this.#edges) if (!used.has(edge)) this.#edges.delete(key);
   }
 
   #edgeOf(labels: SeriesLabels): Tally {

@@ -1,4 +1,5 @@
 // Applies the `metrics` of Telemetry resources to an export. The tables stay as they are, because the graph and `meshctl adopt` read them.
+import { accountOf, SYSTEM_NAMESPACE } from "../api/spiffe.ts";
 import { taskWorkloadOf } from "../base/task-mark.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import type { MetricsProvider } from "../policy/telemetry.ts";
@@ -14,7 +15,7 @@ const WORKLOADS_MAX = 4_096;
 
 export class MetricRules {
   #ofHost = ONLY_SCRAPED;
-  /** By `NAMESPACE/NAME`. A departed workload's series stay in the tables, so its rules stay too. */
+  /** By `NAMESPACE/NAME`. A departed workload's series may stay in the tables, so its rules stay too. */
   readonly #ofWorkloads = new Map<string, Providers>();
   /** One for each collector, with the shortest interval that the host or a workload asks for. */
   targets: readonly MetricsTarget[] = [];
@@ -54,9 +55,27 @@ export class MetricRules {
       const owner = `${labels[`${side}_workload_namespace`]}/${labels[`${side}_workload`]}`;
       const providers = this.#ofWorkloads.get(owner) ?? this.#ofHost;
       const provider = providers.find((one) => one.export?.collector.name === collector);
-      return provider && overridden(series, provider);
+      return provider && overridden({ ...series, labels: withNamedCaller(labels) }, provider);
     };
   }
+
+  /** Returns a function that gives one key to all series that some export may add up. */
+  grouping(): (series: SeriesAnnouncement) => string {
+    const tags = [this.#ofHost, ...this.#ofWorkloads.values()]
+      .flat()
+      .flatMap(({ overrides }) => overrides.flatMap((one) => one.tags));
+    const ignored = new Set(tags.map(([name]) => name));
+    return ({ name, labels }) =>
+      `${name} ${Object.entries(withNamedCaller(labels)).filter(([label]) => !ignored.has(label))}`;
+  }
+}
+
+/** Agents know the workloads of other hosts only by their endpoints. A caller without one is named after its verified service account. */
+function withNamedCaller(labels: SeriesLabels): SeriesLabels {
+  if (labels["source_workload"] !== "unknown") return labels;
+  const [namespace, name] = accountOf(labels["source_principal"] ?? "")?.split("/") ?? [];
+  if (name === undefined || namespace === SYSTEM_NAMESPACE) return labels;
+  return { ...labels, source_workload: name, source_canonical_service: name };
 }
 
 function overridden(

@@ -1,13 +1,16 @@
 // Adds up the tables of all threads, and renders them as Prometheus text (exposition format 0.0.4). A scrape sees one agent,
 // whatever its number of threads.
-import type { SeriesAnnouncement, SeriesLabels, SeriesType } from "./series.ts";
+import type { DroppedSeries, SeriesAnnouncement, SeriesLabels, SeriesType } from "./series.ts";
 
 export const PROMETHEUS_TEXT = "text/plain; version=0.0.4; charset=utf-8";
 
 /** One thread's table as the reader has it: its memory, and what it has announced. */
 export interface TableView {
   readonly memory: SharedArrayBuffer;
-  readonly series: readonly SeriesAnnouncement[];
+  /** A list only grows. It is replaced when idle series are dropped (idle-series.ts). */
+  series: readonly SeriesAnnouncement[];
+  /** Passes them to SeriesTable.free(). Absent: nothing writes to the table. */
+  free?(dropped: DroppedSeries): void;
 }
 
 /** The values of one series at one moment. Cells and buckets are laid out as in SeriesAnnouncement. */

@@ -1,7 +1,12 @@
 // Series tables of threads that died. Their counts stay, so that no counter ever falls; but however many die, only some tables are
 // kept as they were, and the rest as one sum.
 import type { TableView } from "./prometheus.ts";
-import { SERIES_TABLE_DEFAULTS, type SeriesAnnouncement, type SeriesLabels } from "./series.ts";
+import {
+  cellsOf,
+  SERIES_TABLE_DEFAULTS,
+  type SeriesAnnouncement,
+  type SeriesLabels,
+} from "./series.ts";
 
 /** Kept as they were for whoever follows growth and has not read their last (EdgeSummary, every few seconds). */
 export const RECENT_MAX = 8;
@@ -39,18 +44,18 @@ export function sumOf(
     const known = placed.get(key);
     if (known !== undefined) return known.index;
     const index = cells.length;
-    const isFull = index + sizeOf(one) > cellsMax;
+    const isFull = index + cellsOf(one) > cellsMax;
     // Names are few and ours, so what overflows takes no more than its own cells beyond.
     if (isFull && labels !== OVERFLOW) return place(one, OVERFLOW);
     placed.set(key, { ...one, index, labels });
-    for (let i = 0; i < sizeOf(one); i++) cells.push(0);
+    for (let i = 0; i < cellsOf(one); i++) cells.push(0);
     return index;
   };
   for (const { memory, series } of tables) {
     const from = new Float64Array(memory);
     for (const one of series) {
       const at = place(one, one.labels);
-      for (let i = 0; i < sizeOf(one); i++)
+      for (let i = 0; i < cellsOf(one); i++)
         cells[at + i] = (cells[at + i] ?? 0) + (from[one.index + i] ?? 0);
     }
   }
@@ -58,6 +63,3 @@ export function sumOf(
   new Float64Array(memory).set(cells);
   return { memory, series: [...placed.values()] };
 }
-
-const sizeOf = ({ buckets }: SeriesAnnouncement): number =>
-  buckets === undefined ? 1 : buckets.length + 2;

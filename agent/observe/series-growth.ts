@@ -1,6 +1,11 @@
 // Counters of an old process, on their way into the metrics of the serving agent (record 80). Only growth travels, so each count appears once.
 import type { TableView } from "./prometheus.ts";
-import { SERIES_TABLE_DEFAULTS, type SeriesAnnouncement, SeriesTable } from "./series.ts";
+import {
+  type DroppedSeries,
+  SERIES_TABLE_DEFAULTS,
+  type SeriesAnnouncement,
+  SeriesTable,
+} from "./series.ts";
 
 export interface GrownSeries extends Omit<SeriesAnnouncement, "index"> {
   /** The growth of each cell of the series. */
@@ -34,10 +39,14 @@ export class SeriesGrowth {
 
 /** The sum of all growth that was reported, in a table of the usual bound. */
 export class GrownTable implements TableView {
-  readonly series: SeriesAnnouncement[] = [];
+  series: SeriesAnnouncement[] = [];
   readonly #table = new SeriesTable(SERIES_TABLE_DEFAULTS, (one) => this.series.push(one));
   readonly memory = this.#table.memory;
   readonly #bounds = new Map<string, string>();
+
+  free(dropped: DroppedSeries): void {
+    this.#table.free(dropped);
+  }
 
   add(grown: GrownSeries): void {
     const bounds = String(grown.buckets);

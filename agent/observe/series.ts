@@ -1,6 +1,7 @@
 // Metric series. Each thread owns a table of doubles in shared memory and writes it without locks; the main thread reads all
 // tables and adds them up (agent/observe/prometheus.ts). A series is registered once, off the hot path, and is then an
 // index: counting is an add. What a series is called travels to the reader through `announce`, not through the memory.
+import { assert } from "../base/assert.ts";
 
 export type SeriesType = "counter" | "gauge" | "histogram";
 export type SeriesLabels = { readonly [name: string]: string };
@@ -22,10 +23,28 @@ export interface SeriesTableConfig {
 }
 export const SERIES_TABLE_DEFAULTS: SeriesTableConfig = { cells: 262_144 };
 
+/** Series that the reader has dropped: the index of each, followed by its cells as the reader saw them. */
+export type DroppedSeries = Float64Array;
+
+/** The cells of one series. */
+interface Place {
+  /** FREED: its counters must ask for a new place. */
+  index: number;
+  readonly key: string;
+  readonly series: SeriesAnnouncement;
+}
+const FREED = -1;
+
+export const cellsOf = ({ buckets }: Pick<SeriesAnnouncement, "buckets">): number =>
+  buckets === undefined ? 1 : buckets.length + 2;
+
 export class SeriesTable {
   readonly memory: SharedArrayBuffer;
   readonly #cells: Float64Array;
-  readonly #indexes = new Map<string, number>();
+  readonly #byKey = new Map<string, Place>();
+  readonly #byIndex = new Map<number, Place>();
+  /** Indexes of freed series, by their number of cells. */
+  readonly #freed = new Map<number, number[]>();
   readonly #announce: (series: SeriesAnnouncement) => void;
   #used = 0;
 
@@ -37,15 +56,19 @@ export class SeriesTable {
 
   /** Registers the series, or finds it again. Not for the hot path: keep the returned object. */
   counter(name: string, labels: SeriesLabels = {}): Counter {
-    return new Counter(this.#cells, this.#place(name, "counter", labels, undefined));
+    return new Counter(this.#cells, () => this.#place(name, "counter", labels, undefined));
   }
 
   gauge(name: string, labels: SeriesLabels = {}): Gauge {
-    return new Gauge(this.#cells, this.#place(name, "gauge", labels, undefined));
+    return new Gauge(this.#cells, this.#place(name, "gauge", labels, undefined).index);
   }
 
   histogram(name: string, labels: SeriesLabels, buckets: readonly number[]): Histogram {
-    return new Histogram(this.#cells, this.#place(name, "histogram", labels, buckets), buckets);
+    return new Histogram(
+      this.#cells,
+      () => this.#place(name, "histogram", labels, buckets),
+      buckets,
+    );
   }
 
   /** Adds to each cell of a series that another process has counted. */
@@ -53,9 +76,29 @@ export class SeriesTable {
     { name, type, labels, buckets }: Omit<SeriesAnnouncement, "index">,
     by: readonly number[],
   ): void {
-    const index = this.#place(name, type, labels, buckets);
+    const { index } = this.#place(name, type, labels, buckets);
     for (const [at, amount] of by.entries())
       this.#cells[index + at] = (this.#cells[index + at] as number) + amount;
+  }
+
+  /** Frees these series for others. A count that the reader has not seen begins the series anew. */
+  free(dropped: DroppedSeries): void {
+    for (let at = 0; at < dropped.length; ) {
+      const index = dropped[at++] as number;
+      const place = this.#byIndex.get(index);
+      assert(place !== undefined, "the reader drops an announced series once");
+      const size = cellsOf(place.series);
+      const cells = this.#cells.subarray(index, index + size);
+      const unseen = Array.from(cells, (cell) => cell - (dropped[at++] as number));
+      cells.fill(0);
+      place.index = FREED;
+      this.#byIndex.delete(index);
+      this.#byKey.delete(place.key);
+      const freed = this.#freed.get(size) ?? [];
+      this.#freed.set(size, freed);
+      freed.push(index);
+      if (unseen.some((amount) => amount !== 0)) this.add(place.series, unseen);
+    }
   }
 
   #place(
@@ -63,20 +106,32 @@ export class SeriesTable {
     type: SeriesType,
     labels: SeriesLabels,
     buckets: readonly number[] | undefined,
-  ): number {
+  ): Place {
     const key = `${name} ${JSON.stringify(labels)}`;
-    const known = this.#indexes.get(key);
+    const known = this.#byKey.get(key);
     if (known !== undefined) return known;
-    const size = buckets === undefined ? 1 : buckets.length + 2;
     const isLastResort = isOverflow(labels) && labels["reporter"] === undefined;
-    if (!isLastResort && this.#used + size > this.#roomFor(labels))
+    const room = isLastResort ? this.#cells.length : this.#roomFor(labels);
+    const found = this.#allocate(cellsOf({ buckets }), room);
+    if (found === undefined && !isLastResort)
       return this.#place(name, type, overflowOf(labels), buckets);
-    if (this.#used + size > this.#cells.length) return this.#cells.length; // past the end: typed arrays ignore such writes
-    const index = this.#used;
+    const index = found ?? this.#cells.length; // past the end: typed arrays ignore such writes
+    const place = { index, key, series: { index, name, type, labels, buckets } };
+    if (found === undefined) return place;
+    this.#byKey.set(key, place);
+    this.#byIndex.set(index, place);
+    this.#announce(place.series);
+    return place;
+  }
+
+  /** Undefined: the first `room` cells have no space for it. */
+  #allocate(size: number, room: number): number | undefined {
+    const freed = this.#freed.get(size) ?? [];
+    const at = freed.findLastIndex((index) => index + size <= room);
+    if (at >= 0) return freed.splice(at, 1)[0];
+    if (this.#used + size > room) return undefined;
     this.#used += size;
-    this.#indexes.set(key, index);
-    this.#announce({ index, name, type, labels, buckets });
-    return index;
+    return this.#used - size;
   }
 
   #roomFor(labels: SeriesLabels): number {
@@ -108,15 +163,19 @@ const KEPT_IN_OVERFLOW =
 
 export class Counter {
   readonly #cells: Float64Array;
-  readonly #index: number;
+  readonly #find: () => Place;
+  #place: Place;
 
-  constructor(cells: Float64Array, index: number) {
+  constructor(cells: Float64Array, find: () => Place) {
     this.#cells = cells;
-    this.#index = index;
+    this.#find = find;
+    this.#place = find();
   }
 
   add(amount = 1): void {
-    this.#cells[this.#index] = (this.#cells[this.#index] as number) + amount;
+    if (this.#place.index === FREED) this.#place = this.#find();
+    const { index } = this.#place;
+    this.#cells[index] = (this.#cells[index] as number) + amount;
   }
 }
 
@@ -139,22 +198,26 @@ export class Gauge {
 
 export class Histogram {
   readonly #cells: Float64Array;
-  readonly #index: number;
+  readonly #find: () => Place;
+  #place: Place;
   readonly #buckets: readonly number[];
 
-  constructor(cells: Float64Array, index: number, buckets: readonly number[]) {
+  constructor(cells: Float64Array, find: () => Place, buckets: readonly number[]) {
     this.#cells = cells;
-    this.#index = index;
+    this.#find = find;
+    this.#place = find();
     this.#buckets = buckets;
   }
 
   observe(value: number): void {
+    if (this.#place.index === FREED) this.#place = this.#find();
+    const { index } = this.#place;
     const buckets = this.#buckets;
     let i = 0;
     while (i < buckets.length && value > (buckets[i] as number)) i++;
-    const at = this.#index + i;
+    const at = index + i;
     this.#cells[at] = (this.#cells[at] as number) + 1;
-    const sum = this.#index + buckets.length + 1;
+    const sum = index + buckets.length + 1;
     this.#cells[sum] = (this.#cells[sum] as number) + value;
   }
 }

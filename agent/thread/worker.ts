@@ -325,6 +325,9 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
       case "shed":
         plane.shed();
         return;
+      case "free_series":
+        metrics.free(message.dropped);
+        return;
       case "metric":
         telemetry.exportMetric(message).catch(bug);
         return;

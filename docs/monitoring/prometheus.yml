@@ -5,6 +5,7 @@ global:
 
 rule_files:
   - /etc/prometheus/ironmesh/alerts.yml
+  - /etc/prometheus/ironmesh/istio-panels.yml
 
 scrape_configs:
   - job_name: ironmesh-servers

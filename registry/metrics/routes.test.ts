@@ -68,7 +68,14 @@ test("a host stays a target without a session, and leaves the list when it is ex
     );
   mesh.agent("north").socket.terminate();
   expect(await targets("?port=9100")).toEqual(["10.0.0.1:9100"]);
-  for (const query of ["port=0", "port=1e3", "network=10.0.0.0/40", "prot=1"])
+  for (const query of [
+    "port=0",
+    "port=1e3",
+    "network=10.0.0.0/40",
+    "prot=1",
+    "path=metrics",
+    "path=/a%3Fb",
+  ])
     expect((await get(`/v1/prometheus/targets?${query}`)).status).toBe(400);
   await mesh.ask("DELETE", "/v1/hosts/north");
   expect(await targets()).toEqual([]);
@@ -87,7 +94,7 @@ test("a target's address is the operator's label, else one in the asked network,
       host("off", ["10.9.0.4"], { "prometheus.io/scrape": "false" }),
       host("nowhere", []),
     ],
-    { port: 1, network: addressBlocks(["10.9.0.0/16"]) },
+    { port: 1, path: "/metrics", network: addressBlocks(["10.9.0.0/16"]) },
   );
   expect(groups.flatMap((one) => one.targets)).toEqual([
     "mgmt.example.com:1",
@@ -96,6 +103,7 @@ test("a target's address is the operator's label, else one in the asked network,
   ]);
   expect(groups[1]?.labels).toMatchObject({
     instance: "two",
+    __metrics_path__: "/metrics",
     __meta_ironmesh_label_topology_kubernetes_io_zone: "a",
   });
 });

@@ -1,7 +1,7 @@
 // What Prometheus asks a config server: its metrics, and the list of agents. Both need an operator token with the role `read`.
 import { X509Certificate } from "node:crypto";
 import { Hono } from "hono";
-import { METRICS_PORT } from "../../agent/api/admin.ts";
+import { ISTIO_METRICS_PATH, METRICS_PORT } from "../../agent/api/admin.ts";
 import { processFamilies } from "../../agent/observe/process-metrics.ts";
 import {
   type Family,
@@ -48,9 +48,11 @@ export function metricsRoutes(deps: MetricsRoutesDeps) {
     .get("/v1/prometheus/targets", (c) => {
       const port = c.req.query("port") ?? String(METRICS_PORT);
       const blocks = c.req.queries("network") ?? [];
-      const unknown = Object.keys(c.req.query()).find((key) => key !== "port" && key !== "network");
-      if (unknown !== undefined)
-        return refuse(c, 400, "invalid_query", "the parameters are port and network");
+      const path = c.req.query("path") ?? ISTIO_METRICS_PATH;
+      if (Object.keys(c.req.query()).some((key) => !["port", "path", "network"].includes(key)))
+        return refuse(c, 400, "invalid_query", "the parameters are port, path and network");
+      if (!/^\/[\w./-]{0,128}$/.test(path))
+        return refuse(c, 400, "invalid_query", "path must be a plain path such as /metrics");
       if (!/^[1-9][0-9]{0,4}$/.test(port) || Number(port) > 65_535)
         return refuse(c, 400, "invalid_query", "port must be a number from 1 to 65535");
       if (!blocks.every(isBlock))
@@ -63,7 +65,7 @@ export function metricsRoutes(deps: MetricsRoutesDeps) {
       // An empty list would make Prometheus drop all targets. After an error it keeps them.
       const hosts = deps.hub.latest?.hosts;
       if (hosts === undefined) return refuse(c, 503, "starting", "the server has no state yet");
-      return c.json(targetsOf(hosts, { port: Number(port), network: addressBlocks(blocks) }));
+      return c.json(targetsOf(hosts, { port: Number(port), path, network: addressBlocks(blocks) }));
     });
 }
 

@@ -11,6 +11,7 @@ export interface TargetGroup {
 
 export interface TargetQuery {
   readonly port: number;
+  readonly path: string;
   /** Of a host's addresses, one in these blocks is preferred. */
   readonly network: AddressBlocks;
 }
@@ -21,7 +22,7 @@ const SCRAPE_LABEL = "prometheus.io/scrape";
 
 export function targetsOf(
   hosts: readonly HostRecord[],
-  { port, network }: TargetQuery,
+  { port, path, network }: TargetQuery,
 ): TargetGroup[] {
   return hosts.flatMap(({ name, addresses, labels = {}, group }): TargetGroup[] => {
     const address =
@@ -37,6 +38,7 @@ export function targetsOf(
         // The name outlives a change of address, so the host's series go on.
         labels: {
           instance: name,
+          __metrics_path__: path,
           __meta_ironmesh_group: group?.name ?? "",
           ...Object.fromEntries(meta),
         },

@@ -123,7 +123,8 @@ if (can)
     writeFileSync(`${files}/token`, made.trim());
     writeFileSync(`${files}/ca.pem`, await mesh.meshctl("dashboard", "--ca"));
     writeFileSync(`${files}/prometheus.yml`, configuration());
-    cpSync(`${OURS}/alerts.yml`, `${files}/alerts.yml`);
+    for (const name of ["alerts.yml", "istio-panels.yml"])
+      cpSync(`${OURS}/${name}`, `${files}/${name}`);
     const words = [`--config.file=${files}/prometheus.yml`, `--storage.tsdb.path=${files}/data`];
     const program = mesh.hosts.place.copy(`${TOOLS}/prometheus`, "prometheus-server");
     const as = { uid: UID.outside, log: "prometheus" };
@@ -142,13 +143,14 @@ afterAll(async () => {
 });
 
 timed(can, "Prometheus", () => {
-  test("Istio's dashboards have data in every panel that is not about Kubernetes or Go", async () => {
+  test("Istio's dashboards have data in every panel that is not about Go's runtime or injection", async () => {
     const names = [
       "istio-mesh-dashboard.gen",
       "istio-service-dashboard",
       "istio-workload-dashboard",
       "pilot-dashboard.gen",
     ];
+    await until("irate(container_cpu_usage_seconds_total[1m])");
     // Their irate() needs requests between the last two scrapes of both agents.
     const busy = 'count(irate(istio_requests_total{response_code="200"}[1m]) > 0) == 2';
     const { value } = await eventually("a busy moment", async () => {
@@ -160,9 +162,9 @@ timed(can, "Prometheus", () => {
     for (const name of names) all.push(await panelsOf(`${TOOLS}/${name}.json`, then));
     expect(all.map(({ empty }) => empty)).toEqual([
       ...[[], [], []],
-      ["Memory Usage", "Memory Allocations", "CPU Usage", "Goroutines", "Injection"],
+      ["Memory Allocations", "Goroutines", "Injection"],
     ]);
-    expect(all.map(({ filled }) => filled.length)).toEqual([7, 22, 19, 8]);
+    expect(all.map(({ filled }) => filled.length)).toEqual([7, 22, 19, 10]);
   });
 
   test("our dashboards have data in every panel", async () => {
@@ -174,6 +176,11 @@ timed(can, "Prometheus", () => {
       const { filled, empty } = await panelsOf(`${OURS}/ironmesh-${name}.json`, query);
       expect([empty, filled.length]).toEqual([[], count]);
     }
+  });
+
+  test("the called agent names a workload without services by its service account", async () => {
+    const samples = await query('count by (source_workload) (istio_requests_total{instance="b"})');
+    expect(samples.map(({ metric }) => metric["source_workload"])).toEqual(["client"]);
   });
 
   test("both agents count the bytes of a TCP connection that is still open, by destination", async () => {
@@ -204,11 +211,12 @@ timed(can, "Prometheus", () => {
     expect(await query('ALERTS{alertstate="firing"}')).toEqual([]);
   });
 
-  test("promtool objects only to the milliseconds in Istio's own name, and to nothing with unit=seconds", async () => {
+  test("promtool reports nothing for /metrics, and only Istio's milliseconds for Istio's path", async () => {
     const lint = (text: string) => promtool(text, "check", "metrics");
-    const url = `http://${ADDRESS.b}:15020/metrics`;
-    const [usual, strict] = [await curl("--compressed", url), await curl(`${url}?unit=seconds`)];
-    expect(lint(usual.stdout).said).toBe(
+    const url = `http://${ADDRESS.b}:15020`;
+    const istio = await curl("--compressed", `${url}/stats/prometheus`);
+    const strict = await curl(`${url}/metrics`);
+    expect(lint(istio.stdout).said).toBe(
       'istio_request_duration_milliseconds use base unit "seconds" instead of "milliseconds"\n',
     );
     expect(strict.stdout).toContain("istio_request_duration_seconds_bucket");
@@ -260,7 +268,7 @@ timed(can, "Prometheus", () => {
         'istio_request_duration_milliseconds_count{reporter="destination", response_code="200"}';
       const calls = await mesh.metric(
         "b",
-        "istio_request_duration_milliseconds_count",
+        "istio_request_duration_seconds_count",
         'response_code="200"',
       );
       await until(`${count.replace("}", `, form="${form}", source_principal=""}`)} == ${calls}`);
