@@ -246,8 +246,7 @@ const PLAIN = new Map<string, Reader>(
     UPSTREAM_PEER_URI_SAN: calledIdentityOf,
     UPSTREAM_REQUEST_ATTEMPT_COUNT: ({ attempts }) => attempts,
     UPSTREAM_TRANSPORT_FAILURE_REASON: field("upstream_transport_failure_reason"),
-    // Requests share connections, whose local address the agent does not track. Istio's default format has this operator.
-    UPSTREAM_LOCAL_ADDRESS: () => undefined,
+    ...place("UPSTREAM_LOCAL", "upstream_local_address"),
     IRONMESH_DECISION_ID: field("decision_id"),
     IRONMESH_DIRECTION: directionOf,
     IRONMESH_WORKLOAD: ownWorkloadOf,

@@ -77,6 +77,14 @@ const tracing = fields(
       .describe(
         "Share of the requests that start a trace, of those for which no earlier hop decided. 0: the agent only continues traces. Default 1.",
       ),
+    outsideTracesPerSecond: z
+      .int()
+      .min(0)
+      .max(1_000_000)
+      .optional()
+      .describe(
+        "Not in Istio. Sampled traces a second that each data thread continues for callers without a mesh identity. Further requests lose their trace headers, and are sampled by the percentage. Default: 100 at a gateway, otherwise no limit.",
+      ),
     disableSpanReporting: z
       .boolean()
       .optional()

@@ -59,6 +59,8 @@ export interface Stream {
   /** Text of the remote address, without port; made when asked. IPv4-mapped addresses are shown as IPv4. */
   readonly peerAddress: string;
   readonly peerPort: number;
+  /** `ADDRESS:PORT` of our end of the socket under an open stream. Reading it costs a system call. */
+  readonly localEnd?: string | undefined;
   /** Mesh streams only. */
   readonly mesh: MeshPeer | undefined;
   /** Of a client whose TLS a gateway ends. Made when asked. */

@@ -57,6 +57,8 @@ export class AccessLog extends LineBatch {
   listener: CallListener | undefined;
   /** Some format or filter reads headers of responses. */
   readsResponses = false;
+  /** Some format has the local address of upstream connections. */
+  readsLocalEnds = false;
 
   constructor(config: AccessLogConfig, sink: AccessLogSink) {
     super(config.batchCharsMax, sink);

@@ -102,6 +102,7 @@ export class AccessOutputs implements CallListener {
         outbound: logs.client.map(compile),
       });
     }
+    this.#deps.accessLog.readsLocalEnds = text.includes("%UPSTREAM_LOCAL_");
     const readers = text.replace(/%RESP\(x-envoy-upstream-service-time\)/gi, "");
     this.#deps.accessLog.readsResponses = /%RESP(?:ONSE_HEADER)?\(|response\s*\.\s*headers/.test(
       readers,

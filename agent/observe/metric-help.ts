@@ -41,6 +41,8 @@ const HELP: { readonly [name: string]: string } = {
   ironmesh_retries_refused_total: "Retries beyond the retry budget.",
   ironmesh_route_requests_total: "Requests on routes with a statPrefix.",
   ironmesh_tcp_connections_denied_total: "TCP connections that a policy denied.",
+  ironmesh_traces_restarted_total:
+    "Sampled traces of outside callers beyond outsideTracesPerSecond.",
   ironmesh_udp_dropped_total: "Dropped datagrams.",
   ironmesh_udp_flows_closed_total: "UDP flows that ended.",
   ironmesh_udp_flows_opened_total: "Opened UDP flows.",

@@ -254,6 +254,11 @@ export function localEnd(loop: Loop, fd: number): OriginalDestination {
   return { address: readAddress(bytes, SOCKADDR_AT), port: readPort(bytes, SOCKADDR_AT) };
 }
 
+export function localEndText(loop: Loop, fd: number): string {
+  const { address, port } = localEnd(loop, fd);
+  return `${address}:${port}`;
+}
+
 /** Undefined: it is not connected (any more). */
 export function endsOf(
   loop: Loop,

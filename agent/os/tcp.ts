@@ -30,7 +30,7 @@ import {
 } from "./libc.ts";
 import { type Loop, RECEIVE_AT, SCRATCH_AT, SCRATCH_BYTES, type Watcher } from "./loop.ts";
 import { endShared, readCounters, resetShared, setResetByDefault } from "./shared-socket.ts";
-import { setResetOnClose, takeError } from "./socket.ts";
+import { localEndText, setResetOnClose, takeError } from "./socket.ts";
 import { NOT_RUN } from "./uring.ts";
 
 /** Where the other side does not keep up, so much of a connection is kept here at most. */
@@ -98,6 +98,9 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
     loop.watch(fd, this);
   }
 
+  get localEnd(): string | undefined {
+    return this.isOpen ? localEndText(this.#loop, this.fd) : undefined;
+  }
   get isOpen(): boolean {
     return this.#state === "open";
   }

@@ -8,7 +8,7 @@ import { certificateFacts } from "./client-certificate.ts";
 import { type Loop, RECEIVE_AT, RECEIVE_BYTES } from "./loop.ts";
 import { giveBack } from "./memory.ts";
 import { leaveToKernel, PeerWatch, type Watched } from "./peer-watch.ts";
-import { localEnd, setLiveness } from "./socket.ts";
+import { localEnd, localEndText, setLiveness } from "./socket.ts";
 
 export interface PeerCertificate {
   readonly subjectAltName?: string;
@@ -112,6 +112,9 @@ export class TlsStream implements Stream, Watched {
     return this.#socket === undefined ? "" : localEnd(this.#loop, this.#socket.fd).address;
   }
 
+  get localEnd(): string | undefined {
+    return this.isOpen ? this.#socket && localEndText(this.#loop, this.#socket.fd) : undefined;
+  }
   get isOpen(): boolean {
     return this.#isOpen && !this.#isClosed;
   }

@@ -3,6 +3,7 @@
 import { bytesOf, readLatin1 } from "../base/bytes.ts";
 import type { Random } from "../base/clock.ts";
 import type { RequestHead } from "./http1/head.ts";
+import { B3_NAMES } from "./trace-headers.ts";
 
 /** Bits of a set of formats. */
 export const FORMATS = { W3C: 1, B3_SINGLE: 2, B3: 4 } as const;
@@ -22,7 +23,6 @@ const FLAGS_AT = 53;
 const PARENT_CHARS = 55;
 const VALUE_AT = "traceparent: ".length;
 const RANDOM_FLAG = 2;
-const B3_NAMES = ["x-b3-traceid", "x-b3-spanid", "x-b3-parentspanid", "x-b3-sampled", "x-b3-flags"];
 const B3_IDS = /^(?!0+-)((?:[0-9a-f]{16}){1,2})-(?!0{16})([0-9a-f]{16})$/;
 const B3_STATES = new Map<string | undefined, B3["state"]>([
   ["0", "0"],

@@ -9,6 +9,7 @@ import type { Caller, RequestView } from "../policy/request-view.ts";
 import type { HeaderField } from "../policy/routing.ts";
 import { type Field, fieldsOf } from "../protocol/ext-authz/check.ts";
 import type { RequestHead } from "../protocol/http1/head.ts";
+import { traceFieldsOf } from "../protocol/trace-headers.ts";
 import type { Share } from "../resilience/fair-shares.ts";
 import { arrivesUnproven, byPeerAuthentication, deniedAt, type Inbound } from "./arrival.ts";
 import { CLIENT_CERTIFICATE, callerFields, clientOf, isGateway } from "./caller-fields.ts";
@@ -172,6 +173,7 @@ export class Admission implements AdmissionSteps {
       source: { address: this.#caller.address, port: 0, identity: this.#caller.identity },
       destination: { ...this.#reached, identity: workload.identity },
       wallMs: deps.clock.wallMs(),
+      trace: workload.telemetry?.tracing && traceFieldsOf(head),
       // Absent where the request has none, as Envoy has it.
       body: wanted && {
         content: wanted.content,

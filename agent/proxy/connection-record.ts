@@ -18,6 +18,7 @@ export interface ConnectionFacts extends Peers {
 export const connectionRecord = (
   relay: Pick<Relay, "flags" | "receivedBytes" | "sentBytes"> & {
     readonly transportFailure?: string | undefined;
+    readonly localEnd?: string | undefined;
   },
   facts: ConnectionFacts,
 ): AccessRecord => ({
@@ -32,6 +33,7 @@ export const connectionRecord = (
   bytes_sent: relay.sentBytes,
   duration: Math.round(facts.durationMs),
   upstream_host: facts.upstreamHost,
+  upstream_local_address: relay.localEnd,
   upstream_cluster: facts.upstreamCluster,
   downstream_local_address: facts.localAddress,
   downstream_remote_address: facts.downstreamAddress,

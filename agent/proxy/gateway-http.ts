@@ -43,6 +43,9 @@ import type { Plane } from "./plane.ts";
 import { RouteSteps } from "./routing.ts";
 import { FAILURES, type Failure } from "./upstream/failure.ts";
 
+/** Unless a Telemetry sets `outsideTracesPerSecond`. */
+const OUTSIDE_TRACES_PER_SECOND = 100;
+
 export class GatewayRole implements HttpRole {
   readonly #plane: Plane;
   readonly #caller: Caller;
@@ -97,6 +100,8 @@ export class GatewayRole implements HttpRole {
   ): ForwardPlan | LocalAnswer | Held {
     this.renew();
     this.client = undefined;
+    if (this.#caller.identity === undefined)
+      this.#plane.context.traceGate?.limit(this.tracing, head, OUTSIDE_TRACES_PER_SECOND);
     if (held instanceof DelayedAnswer) return held.answer;
     const { headView, deps } = this.#plane;
     if (!this.#isByTls && deps.challengeAnswer !== undefined) {

@@ -270,7 +270,7 @@ class InboundTcp implements RelayHooks {
     return now !== undefined && this.#refusal === undefined;
   }
 
-  ended({ flags, receivedBytes, sentBytes, hasMoved }: Carried): void {
+  ended({ flags, receivedBytes, sentBytes, localEnd, hasMoved }: Carried): void {
     this.#claimed?.releaseConnection();
     if (hasMoved === true) return; // counted and logged where it ends
     this.#family.closed(flags);
@@ -281,7 +281,7 @@ class InboundTcp implements RelayHooks {
     const durationMs = this.#plane.context.nowMs() - this.#startMs;
     const { appAddress, appPort } = this.#inbound.at.port;
     const record = connectionRecord(
-      { flags, receivedBytes, sentBytes },
+      { flags, receivedBytes, sentBytes, localEnd },
       {
         ...inboundPeers(this.#inbound, arrival, caller, stream),
         ...(arrival.is === "mesh" ? {} : { serverName: nameIn(heard) }),

@@ -126,6 +126,8 @@ class InboundRole implements HttpRole {
   decide(head: RequestHead, held: Held | undefined): ForwardPlan | LocalAnswer | Held {
     this.renew();
     if (this.#admission === undefined) return this.#gone(this.#plane.headView);
+    if (this.#caller.identity === undefined)
+      this.#plane.context.traceGate?.limit(this.tracing, head);
     const stopped = admit(this.#admission, this.#plane.headView, held);
     if (stopped !== undefined) return stopped;
     this.#admission.release(head);

@@ -34,6 +34,26 @@ test("a request waits for its authority, and passes with what that adds and remo
   hop.expectNothingLeft();
 });
 
+test("a traced workload's check carries the request's trace headers, unless they are oversized", () => {
+  const parent = "traceparent: 00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01\r\n";
+  const request = GET.replace("x-role", `${parent}tracestate: a=${"b".repeat(600)}\r\nx-role`);
+  const grpc = {
+    ...COMMON,
+    name: "gate",
+    host: "gate.default.mesh",
+    statusOnError: 403,
+    form: "grpc",
+  };
+  for (const authority of [asksHttp(), grpc as Authority])
+    for (const more of [{}, { telemetry: { tracing: {} } }]) {
+      const { hop, questions } = guarded(denies, authority, {}, more);
+      hop.say(request);
+      const [head = ""] = said(questions).split(/(?<=\r\n)\r\n/);
+      expect(head).toContain("HTTP/1.1");
+      expect(head.match(/^trace.*\r\n/gm)).toEqual("telemetry" in more ? [parent] : null);
+    }
+});
+
 test("what it denies is answered as it says, and the app sees nothing of it", () => {
   const { hop } = guarded(denies);
   hop.say(GET);

@@ -155,6 +155,7 @@ function writeQuestion(authority: Authority, check: Check, bytes: Uint8Array, en
     `grpc-timeout: ${Math.min(authority.timeoutMs, 99_999_999)}m`,
     `content-length: ${length + PREFIX_BYTES}`,
     "connection: te, close",
+    ...(check.trace ?? []).map((field) => field.join(": ")),
   ];
   return writeBefore(`${fields.join("\r\n")}\r\n\r\n`, bytes, start - PREFIX_BYTES);
 }

@@ -38,6 +38,8 @@ export class TelemetryWhenDeclared {
   async #startTracer(): Promise<void> {
     const { Tracer } = await import("../proxy/telemetry/tracer.ts");
     const { SystemRandom } = await import("../os/system-random.ts");
+    const { OutsideTraces } = await import("../proxy/telemetry/outside-traces.ts");
+    this.#plane.context.traceGate = new OutsideTraces(this.#plane.deps);
     this.#plane.context.tracer = new Tracer({
       plane: this.#plane,
       exporter: await this.exporter(),

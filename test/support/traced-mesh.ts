@@ -2,6 +2,7 @@
 import { expect } from "bun:test";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { OtlpExporter } from "../../agent/proxy/telemetry/otlp-exporter.ts";
+import { OutsideTraces } from "../../agent/proxy/telemetry/outside-traces.ts";
 import { Tracer } from "../../agent/proxy/telemetry/tracer.ts";
 import { DocumentMesh } from "./document-mesh.ts";
 import type { Host } from "./mesh-fixture.ts";
@@ -73,6 +74,7 @@ export class TracedMesh extends DocumentMesh {
       ["ZONE", "north"],
       ["OTEL_RESOURCE_ATTRIBUTES", "team=a%2Cb+c, service.name=other"],
     ]);
+    plane.context.traceGate = new OutsideTraces(plane.deps);
     plane.context.tracer = new Tracer({
       ...{ plane, exporter, random: new SeededRandom(seed + 10) },
       preciseWallMs: () => this.clock.wallMs(),

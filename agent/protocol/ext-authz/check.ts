@@ -18,6 +18,8 @@ export interface Check {
   readonly source: CheckedPeer;
   readonly destination: CheckedPeer;
   readonly wallMs: number;
+  /** Headers that make the check a part of the request's trace. Absent: the workload is not traced. */
+  readonly trace?: readonly Field[] | undefined;
   /** Where the authority wants to see it. */
   readonly body?: CheckedBody | undefined;
 }

@@ -31,7 +31,7 @@ const ALWAYS_SHOWN = "authorization";
 
 /** Bytes of the head, one a character. `host`: for a client that named none. */
 export function httpCheckOf(
-  { head, target, fields, body }: Omit<Check, "source" | "destination" | "wallMs">,
+  { head, target, fields, body, trace = [] }: Omit<Check, "source" | "destination" | "wallMs">,
   form: HttpForm,
   host: string,
 ): string {
@@ -44,6 +44,8 @@ export function httpCheckOf(
     if (name === "accept-encoding") continue; // its answer is read here
     text += `${name}: ${value}\r\n`;
   }
+  for (const [name, value] of trace)
+    if (!isNamed(name, form.shown) && !isAdded(name)) text += `${name}: ${value}\r\n`;
   for (const [name, value] of form.added) text += `${name}: ${value}\r\n`;
   if (body !== undefined) text += `${PARTIAL_BODY}: ${body.isPartial}\r\n`;
   return `${text}content-length: ${body?.content.length ?? 0}\r\n`;

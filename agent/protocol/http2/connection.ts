@@ -65,6 +65,9 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
   get tls(): TlsFacts | undefined {
     return this.stream?.tls;
   }
+  get localEnd(): string | undefined {
+    return this.stream?.localEnd;
+  }
   get peerAddress(): string {
     return this.stream?.peerAddress ?? "";
   }

@@ -68,6 +68,9 @@ export abstract class Lane implements Stream {
   get tls(): TlsFacts | undefined {
     return this.wire.tls;
   }
+  get localEnd(): string | undefined {
+    return this.wire.localEnd;
+  }
   get peerAddress(): string {
     return this.wire.peerAddress;
   }

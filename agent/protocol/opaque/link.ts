@@ -108,6 +108,9 @@ export class Link implements MovableStream, WireEvents {
     }
   }
 
+  get localEnd(): string | undefined {
+    return this.wire?.inner.localEnd;
+  }
   get isOpen(): boolean {
     return !this.#isClosed;
   }

@@ -73,6 +73,9 @@ export class OpaqueStream implements Stream, StreamHandler {
   get isOpen(): boolean {
     return this.#state === "open";
   }
+  get localEnd(): string | undefined {
+    return this.#inner?.localEnd;
+  }
   get peerAddress(): string {
     return this.#inner?.peerAddress ?? "";
   }

@@ -43,6 +43,9 @@ export class CarriedStream implements Stream {
   get isRetiring(): boolean {
     return this.#carrier.retirement !== "none";
   }
+  get localEnd(): string | undefined {
+    return this.#carrier.localEnd;
+  }
   get peerAddress(): string {
     return this.#carrier.peerAddress;
   }

@@ -123,6 +123,9 @@ export class Carrier implements StreamHandler, FrameEvents {
   get streamCount(): number {
     return this.#streams.size;
   }
+  get localEnd(): string | undefined {
+    return this.#stream?.localEnd;
+  }
   get peerAddress(): string {
     return this.#stream?.peerAddress ?? "";
   }

@@ -29,6 +29,9 @@ export class PostTunnel implements Stream, StreamHandler {
   get isOpen(): boolean {
     return this.#stream.isOpen;
   }
+  get localEnd(): string | undefined {
+    return this.#stream.localEnd;
+  }
   get peerAddress(): string {
     return this.#stream.peerAddress;
   }

@@ -52,6 +52,7 @@ export interface Restored {
 /** What an access record tells of a relay. */
 export type Carried = Pick<Relay, "flags" | "receivedBytes" | "sentBytes"> & {
   readonly hasMoved?: boolean;
+  readonly localEnd?: string | undefined;
 };
 
 /** Of a parked relay that does not go on. */
@@ -81,6 +82,8 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
   flags = "-";
   /** Why the last dial came to nothing. */
   transportFailure: string | undefined;
+  /** Our end of the upstream connection. Undefined: it did not open here, or no log asks for it. */
+  localEnd: string | undefined;
 
   constructor(downstream: Stream, context: ThreadContext, hooks: RelayHooks) {
     this.#context = context;
@@ -219,6 +222,7 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
   upstreamOpened(side: RelaySide): void {
     if (this.#isOver) return;
     this.#connectDueMs = Number.POSITIVE_INFINITY;
+    if (this.#context.deps.accessLog.readsLocalEnds) this.localEnd = side.stream?.localEnd;
     this.#hooks.connected?.();
     this.flush(side);
   }

@@ -68,7 +68,11 @@ export interface EndedRequest {
   readonly responseBytes: number;
   readonly grpc: Pick<GrpcCall, "isFailed" | "label">;
   readonly response: { readonly speaksOld: boolean };
-  readonly tries: { readonly transportFailure: string | undefined; readonly attempts: number };
+  readonly tries: {
+    readonly transportFailure: string | undefined;
+    readonly localEnd?: string | undefined;
+    readonly attempts: number;
+  };
 }
 
 /** What an errors-only access log writes down. */
@@ -196,6 +200,7 @@ function requestRecord(
     trace_id: entry?.traceId,
     authority: entry?.authority,
     upstream_host: request.target?.endpoint.id,
+    upstream_local_address: request.tries.localEnd,
     upstream_cluster: plan?.cluster?.view.name,
     downstream_local_address: peers.localAddress,
     downstream_remote_address: peers.downstreamAddress,

@@ -8,7 +8,7 @@ import { ThreadContext } from "../connection/thread-context.ts";
 import { LoggedIn } from "./connection-login.ts";
 import { HeadSender } from "./head-sender.ts";
 import { HeadView } from "./head-view.ts";
-import type { RequestTracer } from "./request-trace.ts";
+import type { RequestTracer, TraceGate } from "./request-trace.ts";
 
 const HELD_BYTES_MAX = 67_108_864;
 
@@ -21,6 +21,7 @@ export class RequestContext extends ThreadContext {
   pathNormalization: PathNormalization | undefined;
   /** Undefined until a snapshot asks for traces. */
   tracer: RequestTracer | undefined;
+  traceGate: TraceGate | undefined;
   /** For requests that wait for an answer from elsewhere. */
   readonly roomForRequests: SharedRoom;
   /** For their bytes, with bodies that an outside authority wants to see. */

@@ -11,6 +11,11 @@ export interface RequestTracer {
   begin(rule: Tracing, head: RequestHead, waitedMs: number): RequestTrace | undefined;
 }
 
+export interface TraceGate {
+  /** For a caller without an identity: drops the headers of a sampled trace beyond the rule's rate. `byDefault`: a second, if the rule has none. */
+  limit(rule: Tracing | undefined, head: RequestHead, byDefault?: number): void;
+}
+
 export interface RequestTrace {
   /** Hexadecimal. Absent: the request is not sampled. */
   readonly traceId?: string;

@@ -72,6 +72,8 @@ export class Tries implements Waiter {
   target: Target | undefined;
   /** Why the last dial came to nothing: an errno, or what was wrong with the peer's certificate. */
   transportFailure: string | undefined;
+  /** Our end of that connection. Undefined: it did not open, or no log asks for it. */
+  localEnd: string | undefined;
   #position = -1;
   /** What the endpoint is chosen by, where hashes decide. */
   #hash: number | undefined;
@@ -99,6 +101,7 @@ export class Tries implements Waiter {
   reset(): void {
     this.target = undefined;
     this.transportFailure = undefined;
+    this.localEnd = undefined;
     this.#position = -1;
     this.#wantsNewConnection = false;
     this.#refusals = 0;
@@ -225,15 +228,22 @@ export class Tries implements Waiter {
 
   #use(upstream: HttpUpstream): void {
     this.#upstream = upstream;
+    this.#noteLocalEnd();
     if (this.#context.deps.log.isDebug)
       this.#debug("endpoint chosen for a request", { isPooled: upstream.isConnected });
     upstream.begin(this.#exchange);
     upstream.cluster.countActive(upstream.target, 1);
   }
 
+  #noteLocalEnd(): void {
+    if (this.#context.deps.accessLog.readsLocalEnds)
+      this.localEnd = this.#upstream?.stream.localEnd;
+  }
+
   // ---- what the upstream says
 
   connected(): void {
+    this.#noteLocalEnd();
     this.#state = "sent";
     this.#stepDueMs = NEVER;
     this.writable();
