@@ -47,6 +47,10 @@ function underDeno(runtime: string): void {
     expect(suite("life")).toBeGreaterThanOrEqual(3);
   });
 
+  test("traces, metrics and logs reach a collector behind TLS, a file and `meshctl logs`", () => {
+    expect(suite("telemetry")).toBe(4);
+  });
+
   test("an agent ends in order, and says which port it cannot have", () => {
     expect(suite("start-and-stop")).toBeGreaterThanOrEqual(5);
   });

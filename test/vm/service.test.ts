@@ -149,6 +149,30 @@ test.skipIf(!isHere)(
   },
 );
 
+test.skipIf(!isHere)("inside its sandbox the agent logs to a file and to /dev/log", async () => {
+  const config = `apiVersion: ironmesh.dev/v1
+kind: MeshConfig
+metadata: { name: mesh, namespace: istio-system }
+spec:
+  defaultProviders: { accessLogging: [file, journal] }
+  extensionProviders:
+    - { name: file, envoyFileAccessLog: { path: /var/log/ironmesh-agent/calls.log } }
+    - { name: journal, syslog: { facility: local3, logFormat: { text: "syslog %RESPONSE_CODE%" } } }`;
+  await operator(
+    c,
+    `cat > /root/logs.yaml <<'EOF'\n${config}\nEOF\nmeshctl apply -f /root/logs.yaml --wait`,
+  );
+  const file = "/var/log/ironmesh-agent/calls.log";
+  const journal = "journalctl -q -o cat --facility local3 _TRANSPORT=syslog";
+  await eventually("both lines", async () => {
+    await callBy("caller");
+    const lines = await a.sh(`cat ${file} || true; ${journal}`);
+    return lines.includes('"GET / HTTP/1.1" 200') && lines.includes("syslog 200");
+  });
+  expect(await a.sh(`stat -c '%U:%G %a' ${file}`)).toBe("ironmesh:ironmesh 640");
+  await operator(c, "meshctl delete -f /root/logs.yaml");
+});
+
 test.skipIf(!isHere)(
   "it runs as its own user with what it needs of root and no more, exposed below 3",
   async () => {
