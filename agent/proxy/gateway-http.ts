@@ -100,8 +100,13 @@ export class GatewayRole implements HttpRole {
   ): ForwardPlan | LocalAnswer | Held {
     this.renew();
     this.client = undefined;
-    if (this.#caller.identity === undefined)
-      this.#plane.context.traceGate?.limit(this.tracing, head, OUTSIDE_TRACES_PER_SECOND);
+    if (this.#caller.identity === undefined && this.#served !== undefined)
+      this.#plane.context.traceGate?.limit(
+        this.tracing,
+        this.#served.client.identity,
+        head,
+        OUTSIDE_TRACES_PER_SECOND,
+      );
     if (held instanceof DelayedAnswer) return held.answer;
     const { headView, deps } = this.#plane;
     if (!this.#isByTls && deps.challengeAnswer !== undefined) {

@@ -127,7 +127,7 @@ class InboundRole implements HttpRole {
     this.renew();
     if (this.#admission === undefined) return this.#gone(this.#plane.headView);
     if (this.#caller.identity === undefined)
-      this.#plane.context.traceGate?.limit(this.tracing, head);
+      this.#plane.context.traceGate?.limit(this.tracing, this.#inbound.workload.identity, head);
     const stopped = admit(this.#admission, this.#plane.headView, held);
     if (stopped !== undefined) return stopped;
     this.#admission.release(head);

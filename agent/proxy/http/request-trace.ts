@@ -12,8 +12,9 @@ export interface RequestTracer {
 }
 
 export interface TraceGate {
-  /** For a caller without an identity: drops the headers of a sampled trace beyond the rule's rate. `byDefault`: a second, if the rule has none. */
-  limit(rule: Tracing | undefined, head: RequestHead, byDefault?: number): void;
+  /** For a caller without an identity: drops the headers of a sampled trace beyond the rule's rate.
+   *  `owner`: the identity of the called workload or gateway. `byDefault`: traces a second, if the rule has no rate. */
+  limit(rule: Tracing | undefined, owner: string, head: RequestHead, byDefault?: number): void;
 }
 
 export interface RequestTrace {

@@ -1,6 +1,7 @@
 // Bounds the sampling that callers from outside the mesh can force. Beyond the bound the agent restarts the trace, as W3C allows at a trust boundary.
 // https://www.w3.org/TR/trace-context/#denial-of-service
 import { Budgets } from "../../base/budgets.ts";
+import type { Counter } from "../../observe/series.ts";
 import type { Tracing } from "../../policy/telemetry.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import { TraceContext } from "../../protocol/trace-context.ts";
@@ -9,37 +10,38 @@ import type { DataPlaneDeps } from "../connection/deps.ts";
 import type { TraceGate } from "../http/request-trace.ts";
 
 const BURST_SECONDS = 10;
+/** Different rates that a thread has seen. One more starts all budgets anew. */
+const RATES_MAX = 1_024;
 
 export class OutsideTraces implements TraceGate {
   readonly #deps: Pick<DataPlaneDeps, "clock" | "metrics">;
   readonly #context = new TraceContext();
-  /** Each workload has a rule of its own. */
-  readonly #admits = new WeakMap<Tracing, () => boolean>();
+  /** By rate, and not by rule: each snapshot has new rules, and must not refill a budget. */
+  readonly #budgets = new Map<number, Budgets>();
+  #restarted: Counter | undefined;
 
   constructor(deps: Pick<DataPlaneDeps, "clock" | "metrics">) {
     this.#deps = deps;
   }
 
-  limit(rule: Tracing | undefined, head: RequestHead, byDefault?: number): void {
+  limit(rule: Tracing | undefined, owner: string, head: RequestHead, byDefault?: number): void {
     const perSecond = rule?.outsidePerSecond ?? byDefault;
     if (rule === undefined || perSecond === undefined || rule.percent === 100) return;
     this.#context.read(head);
     if (this.#context.isSampled !== true) return;
-    const admits = this.#admits.get(rule) ?? this.#newLimit(rule, perSecond);
-    if (!admits()) for (const name of TRACE_HEADERS) head.drop(name);
+    if (perSecond > 0 && this.#budgetsAt(perSecond).take(owner) === 0) return;
+    for (const name of TRACE_HEADERS) head.drop(name);
+    this.#restarted ??= this.#deps.metrics.counter("ironmesh_traces_restarted_total");
+    this.#restarted.add();
   }
 
-  #newLimit(rule: Tracing, perSecond: number): () => boolean {
-    const { clock, metrics } = this.#deps;
+  #budgetsAt(perSecond: number): Budgets {
+    const known = this.#budgets.get(perSecond);
+    if (known !== undefined) return known;
+    if (this.#budgets.size >= RATES_MAX) this.#budgets.clear();
     const budget = { burst: BURST_SECONDS * perSecond, regainMs: 1_000 / perSecond };
-    const budgets = new Budgets(budget, clock);
-    const restarted = metrics.counter("ironmesh_traces_restarted_total");
-    const admits = (): boolean => {
-      const hasRoom = perSecond > 0 && budgets.take("") === 0;
-      if (!hasRoom) restarted.add();
-      return hasRoom;
-    };
-    this.#admits.set(rule, admits);
-    return admits;
+    const made = new Budgets(budget, this.#deps.clock);
+    this.#budgets.set(perSecond, made);
+    return made;
   }
 }
