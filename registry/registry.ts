@@ -25,6 +25,7 @@ import { orderCertificate } from "./credentials/acme-order.ts";
 import { CertificateOrders } from "./credentials/certificate-orders.ts";
 import { SecretBook } from "./credentials/kept-secrets.ts";
 import { isLive, Live } from "./dashboard/live.ts";
+import { recorderRoutes } from "./dashboard/recorder-routes.ts";
 import { dashboardRoutes } from "./dashboard/routes.ts";
 import { OperatorSessions } from "./dashboard/sessions.ts";
 import { createApp, READY_PATH, routesOf } from "./http/app.ts";
@@ -48,6 +49,7 @@ import { Hub } from "./push/hub.ts";
 import { JoinBatches } from "./push/join-batches.ts";
 import { Mesh } from "./push/mesh.ts";
 import { NO_FACTS } from "./push/mesh-facts.ts";
+import { Recordings } from "./push/recordings.ts";
 import { RolloutKeeper } from "./push/rollout-keeper.ts";
 import { ServerPresence } from "./push/server-presence.ts";
 import { StepKeeper } from "./push/step-keeper.ts";
@@ -145,9 +147,13 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       log,
       isSilent: (host) => gossip?.isSilent(host) ?? false,
       openSecret: ({ name, sealed }) => vault.open(name, sealed),
-      heard: (host, report) => edges.hear(host, report, hub.latest?.facts ?? NO_FACTS),
+      heard: (host, report) => {
+        edges.hear(host, report, hub.latest?.facts ?? NO_FACTS);
+        recordings.hear(report);
+      },
       heardRollouts: (host, report) => rollouts?.hear(host, report),
     });
+    const recordings = new Recordings({ hub, edges, clock, timers, log });
     const settings: MeshSettings = {
       trustDomain: config.trustDomain,
       rootNamespace: ROOT_NAMESPACE,
@@ -258,6 +264,10 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       }),
     );
     app.route(
+      "/dashboard",
+      recorderRoutes({ hub, mesh, recordings, limits, clock, sessions: operators }),
+    );
+    app.route(
       "/",
       metricsRoutes({
         ...{ store, hub, issuer, meter, secrets, version, clock, log, people, limits },
@@ -306,6 +316,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         orders.stop();
         renewal.cancel();
         live.close();
+        recordings.stop();
         rollouts?.stop();
         steps.stop();
         addresses?.stop();

@@ -19,6 +19,21 @@ export const ANSWERS_PER_EDGE_MAX = 8;
 /** A name or an identity that is not known, as Istio's metrics write it. */
 export const UNKNOWN = "unknown";
 
+/** These statuses are neither a success nor a failure. */
+export const REFUSALS: readonly number[] = [401, 403, 429];
+
+/** gRPC says 200 whatever happens: its own status as HTTP has it, of answers that blame the server or refuse the caller. */
+export const GRPC_AS_HTTP: { readonly [status: string]: number } = {
+  2: 500, // UNKNOWN
+  4: 504, // DEADLINE_EXCEEDED
+  7: 403, // PERMISSION_DENIED
+  8: 429, // RESOURCE_EXHAUSTED
+  13: 500, // INTERNAL
+  14: 503, // UNAVAILABLE
+  15: 500, // DATA_LOSS
+  16: 401, // UNAUTHENTICATED
+};
+
 /** Traffic of the last `overMs`, as one agent counted it: differences, never totals. */
 export interface EdgeReport {
   readonly type: "edges";

@@ -4,6 +4,7 @@ import { DRY_RUN, isDryRunText } from "./policy-values.ts";
 import { DEFAULT_NAMESPACE, type Kind, MESH_CONFIG_NAME, ROOT_NAMESPACE } from "./resource.ts";
 import type { ResourceDocument } from "./session.ts";
 import { suggest } from "./suggest.ts";
+import { TRACE_URL, traceUrlProblem } from "./trace-url.ts";
 
 export interface Finding {
   readonly path: readonly (string | number)[];
@@ -71,6 +72,11 @@ export function readMetadata(
   const labels = readTexts(metadata, "labels", refuse);
   const annotations = readTexts(metadata, "annotations", refuse);
   if (annotations?.[DRY_RUN] !== undefined) checkDryRun(kind, annotations[DRY_RUN], findings);
+  if (annotations?.[TRACE_URL] !== undefined) {
+    const problem =
+      kind === "MeshConfig" ? traceUrlProblem(annotations[TRACE_URL]) : "belongs in the MeshConfig";
+    if (problem !== undefined) refuse(["annotations", TRACE_URL], problem);
+  }
   if (typeof name !== "string" || typeof namespace !== "string") return undefined;
   return {
     name,

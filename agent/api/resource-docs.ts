@@ -83,7 +83,7 @@ const ABOUT: Readonly<Record<Kind, { readonly prose: string; readonly example?: 
   },
   MeshConfig: {
     prose:
-      "What holds for the whole mesh. There is one: `metadata: { name: mesh, namespace: istio-system }`. Its fields are those of Istio's MeshConfig, which stands in the ConfigMap `istio` there.",
+      "What holds for the whole mesh. There is one: `metadata: { name: mesh, namespace: istio-system }`. Its fields are those of Istio's MeshConfig, which stands in the ConfigMap `istio` there. Its annotation `ironmesh.dev/trace-url`, such as `https://jaeger.example/trace/{traceId}`, links recorded requests on the page to their traces.",
     example: "mesh-config.yaml",
   },
   TaskWorkload: {

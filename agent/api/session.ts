@@ -241,7 +241,7 @@ export type ServerMessage =
   | ServerList
   /** To agents that speak it; see upgrades.ts. */
   | { readonly type: "upgrade"; readonly turn: number; readonly order: UpgradeOrder }
-  /** To agents that speak it: a Watch of watches.ts, which the agent checks when it answers. */
+  /** To agents that speak it: a Watch of watches.ts or a Recall of recordings.ts, which the agent checks when it answers. */
   | { readonly type: "watch"; readonly turn: number; readonly watch: unknown }
   /** Why was that refused? To agents that speak it. */
   | { readonly type: "decision"; readonly turn: number; readonly id: string };

@@ -33,6 +33,7 @@ export interface LoggedCall {
   readonly record: AccessRecord;
   /** From the start until the head of the upstream's response. */
   readonly responseMs?: number | undefined;
+  readonly grpcStatus?: string | undefined;
   readonly attempts?: number | undefined;
   /** As received. `name` is in lower case. */
   header(of: "request" | "response", name: string): string | undefined;

@@ -1,4 +1,5 @@
 // What the main thread and a data thread say to each other, and what a data thread is started with.
+import type { Recall } from "../api/recordings.ts";
 import type { Watch } from "../api/watches.ts";
 import type { LogFields } from "../base/log.ts";
 import type { OriginalDestination } from "../base/net.ts";
@@ -141,6 +142,8 @@ export type ToThread =
   /** Answered by `watch`. */
   | { readonly type: "watch"; readonly turn: number; readonly watch: Watch }
   | { readonly type: "free_series"; readonly dropped: DroppedSeries }
+  /** Answered by `watch`. */
+  | { readonly type: "recall"; readonly turn: number; readonly recall: Recall }
   /** To the first thread alone: an encoded OTLP Metric with that many data points. */
   | {
       readonly type: "metric";

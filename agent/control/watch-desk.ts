@@ -1,5 +1,6 @@
-// Answers the server's questions for `meshctl tap` and `meshctl logs` from all data threads. The agent enforces its own bounds, whatever a server asks.
+// Answers the server's questions for `meshctl tap`, `meshctl logs` and the flight recorder from all data threads. The agent enforces its own bounds, whatever a server asks.
 import { compileCallFilter } from "../api/call-filter.ts";
+import { RECALL_LINES_MAX, type Recall } from "../api/recordings.ts";
 import {
   TAIL_MAX,
   WATCH_CHARS_MAX,
@@ -11,6 +12,7 @@ import {
   type WatchAnswer,
 } from "../api/watches.ts";
 import type { Clock, Timers } from "../base/clock.ts";
+import { interleave } from "../base/interleave.ts";
 import type { Log } from "../base/log.ts";
 import { err, ok, type Result } from "../base/result.ts";
 import { type ThreadCalls, watchBudgets } from "../observe/call-watches.ts";
@@ -27,6 +29,10 @@ export interface WatchDeskDeps {
 /** The server waits 3 s. */
 const ANSWER_WITHIN_MS = 2_000;
 
+type Question =
+  | { readonly type: "watch"; readonly watch: Watch }
+  | { readonly type: "recall"; readonly recall: Recall };
+
 export class WatchDesk {
   readonly #deps: WatchDeskDeps;
   readonly #hasRoom: (watch: Watch) => boolean;
@@ -42,6 +48,7 @@ export class WatchDesk {
 
   /** `asked`: as the server sent it. The error is a sentence for the operator. */
   async read(asked: unknown): Promise<Result<WatchAnswer, string>> {
+    if (isRecall(asked)) return this.#recall(asked);
     const watch = parseWatch(asked);
     if (watch === undefined) return err("it cannot read this watch: upgrade it");
     const nowMs = this.#deps.clock.nowMs();
@@ -53,7 +60,10 @@ export class WatchDesk {
       return err(`it serves ${WATCHES_MAX} watches already; each ends 15 s after its command`);
     if (isNew) this.#deps.log.info("an operator watches calls", { kind: watch.kind });
     this.#places.set(watch.id, { holder, readMs: nowMs });
-    const answers = await this.#ask(isNew ? watch : { ...watch, tail: 0 });
+    const answers = await this.#ask({
+      type: "watch",
+      watch: isNew ? watch : { ...watch, tail: 0 },
+    });
     if (answers.length === 0) return err("its data threads did not answer");
     // Each line begins with its start time.
     const earlier = answers
@@ -83,11 +93,18 @@ export class WatchDesk {
     return most.length > own + 1 && this.#places.delete(most[0] ?? "");
   }
 
+  async #recall(recall: Recall): Promise<Result<WatchAnswer, string>> {
+    const answers = await this.#ask({ type: "recall", recall });
+    if (answers.length === 0) return err("its data threads did not answer");
+    const lines = interleave(answers.map((one) => one.lines)).slice(0, recall.linesMax);
+    return ok({ lines, skipped: 0, isNew: false, isLogged: false, unseenConnections: 0 });
+  }
+
   heard(turn: number, calls: ThreadCalls): void {
     this.#asking.get(turn)?.(calls);
   }
 
-  #ask(watch: Watch): Promise<readonly ThreadCalls[]> {
+  #ask(question: Question): Promise<readonly ThreadCalls[]> {
     const [threads, turn] = [this.#deps.threads(), ++this.#turn];
     const answers: ThreadCalls[] = [];
     return new Promise((resolve) => {
@@ -100,13 +117,23 @@ export class WatchDesk {
       this.#asking.set(turn, (calls) => {
         if (answers.push(calls) === threads.length) end();
       });
-      for (const thread of threads) thread.send({ type: "watch", turn, watch });
+      for (const thread of threads) thread.send({ ...question, turn });
     });
   }
 }
 
 const isWithin = (value: unknown, min: number, max: number): boolean =>
   typeof value === "number" && Number.isInteger(value) && value >= min && value <= max;
+
+function isRecall(value: unknown): value is Recall {
+  const { kind, edge, withinMs, linesMax } = (value ?? {}) as Recall;
+  return (
+    (kind === "failures" || kind === "refusals") &&
+    typeof edge === "string" &&
+    isWithin(withinMs, 0, Number.MAX_SAFE_INTEGER) &&
+    isWithin(linesMax, 1, RECALL_LINES_MAX)
+  );
+}
 
 function parseWatch(value: unknown): Watch | undefined {
   const watch = (value ?? {}) as Watch;

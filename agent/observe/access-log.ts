@@ -55,6 +55,8 @@ export interface CallListener {
 export class AccessLog extends LineBatch {
   mode: AccessLogMode;
   listener: CallListener | undefined;
+  /** Gets the failed calls, in every mode. */
+  recorder: { keep(call: LoggedCall): void } | undefined;
   /** Some format or filter reads headers of responses. */
   readsResponses = false;
   /** Some format has the local address of upstream connections. */
@@ -65,9 +67,14 @@ export class AccessLog extends LineBatch {
     this.mode = config.mode;
   }
 
-  /** False: keep nothing of a call, and do not report its end. */
+  /** False: keep nothing of a call, and report its end only if it failed. */
   get isOn(): boolean {
     return this.mode !== "off" || this.listener?.isActive === true;
+  }
+
+  /** Whether to report the end of a connection or flow. `DC`: its client reset it, which many do when they are done. */
+  wantsEnd(flags: string, isRefused = false): boolean {
+    return this.isOn || isRefused || (flags !== "-" && flags !== "DC");
   }
 
   /** Whether the mode logs a call with this outcome. */
@@ -79,6 +86,7 @@ export class AccessLog extends LineBatch {
     const line = this.wants(call.isFailed) ? callLine(call) : undefined;
     if (line !== undefined) this.addLine(line);
     this.listener?.ended(call, line);
+    if (call.isFailed) this.recorder?.keep(call);
   }
 
   /** Writes it in every mode. */

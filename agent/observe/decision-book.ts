@@ -3,6 +3,7 @@
 // flood displaces its own records and those of few others. Callers that prove who they are never share a part with those that do not.
 import { base32, type DecisionCause, type DecisionRecord, hostTag } from "../api/decisions.ts";
 import { bytesOf } from "../base/bytes.ts";
+import { interleave } from "../base/interleave.ts";
 import { networkOf } from "../base/ip-text.ts";
 import type { Log } from "../base/log.ts";
 import type { AuthorizationRule } from "../policy/authorization-rules.ts";
@@ -157,6 +158,17 @@ export class DecisionBook {
       if (entry !== undefined) return { record: recordOf(entry), workload: entry.judge };
     }
     return undefined;
+  }
+
+  /** Refusals of the last `withinMs`: the newest of each part first, so that a cut list has all kinds of callers. */
+  recent(withinMs: number): DecisionRecord[] {
+    const sinceMs = this.#deps.wallMs() - withinMs;
+    const parts = Array.from(this.#parts, (part) =>
+      (part?.entries ?? [])
+        .filter(({ lastAtMs }) => lastAtMs >= sinceMs)
+        .sort((a, b) => b.lastAtMs - a.lastAtMs),
+    );
+    return interleave(parts).map(recordOf);
   }
 
   #partOf({ identity, address }: Caller): Part {

@@ -6,6 +6,7 @@ import {
   type EdgeEnd,
   type EdgeSample,
   type FailedAnswer,
+  GRPC_AS_HTTP,
   HISTOGRAM_BOUNDS,
   UNKNOWN,
 } from "../api/edges.ts";
@@ -20,18 +21,6 @@ export interface EdgesTaken {
 
 /** Ways a connection ends that are nobody's fault: in order, and by the downstream's own will. */
 const ENDED_WELL = ["-", "DC"];
-
-/** gRPC says 200 whatever happens: its own status as HTTP has it, of answers that blame the server or refuse the caller. */
-const AS_HTTP: { readonly [status: string]: number } = {
-  2: 500, // UNKNOWN
-  4: 504, // DEADLINE_EXCEEDED
-  7: 403, // PERMISSION_DENIED
-  8: 429, // RESOURCE_EXHAUSTED
-  13: 500, // INTERNAL
-  14: 503, // UNAVAILABLE
-  15: 500, // DATA_LOSS
-  16: 401, // UNAUTHENTICATED
-};
 
 /** What one series adds to its edge. `grown` holds the growth of each of its cells. */
 type Adder = (edge: Tally, grown: Float64Array) => void;
@@ -164,7 +153,7 @@ const endOf = (labels: SeriesLabels, side: "source" | "destination"): EdgeEnd =>
 function adderOf(name: string, labels: SeriesLabels): Adder | undefined {
   switch (name) {
     case "istio_requests_total": {
-      const grpc = AS_HTTP[labels["grpc_response_status"] ?? ""];
+      const grpc = GRPC_AS_HTTP[labels["grpc_response_status"] ?? ""];
       const status = grpc ?? Number(labels["response_code"] ?? 0);
       const flags = labels["response_flags"] ?? "-";
       return (edge, grown) => edge.answered(status, flags, grown[0] ?? 0);

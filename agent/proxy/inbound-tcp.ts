@@ -276,7 +276,7 @@ class InboundTcp implements RelayHooks {
     this.#family.closed(flags);
     const { accessLog, clock } = this.#plane.deps;
     const refusal = this.#refusal;
-    if (!accessLog.isOn) return;
+    if (!accessLog.wantsEnd(flags, refusal !== undefined)) return;
     const { arrival, caller, stream, heard } = this.#arrived;
     const durationMs = this.#plane.context.nowMs() - this.#startMs;
     const { appAddress, appPort } = this.#inbound.at.port;

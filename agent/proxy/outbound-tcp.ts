@@ -423,7 +423,7 @@ class OutboundTcp implements RelayHooks {
     this.#family ??= this.#familyOf(this.#target); // never connected, so nothing moved
     this.#family.closed(relay.flags);
     const { accessLog, clock } = this.#plane.deps;
-    if (!accessLog.isOn) return;
+    if (!accessLog.wantsEnd(relay.flags)) return;
     const { address, port } = this.#original;
     const record = connectionRecord(relay, {
       startedAt: clock.wallMs() - (clock.nowMs() - this.#startMs),

@@ -6,6 +6,7 @@ import type { Log, LogFields, LogLevel } from "../base/log.ts";
 import type { FromThread } from "../control/thread-messages.ts";
 import { ACCESS_LOG_DEFAULTS, AccessLog, type AccessLogMode } from "../observe/access-log.ts";
 import type { AccessOutputs, OpenLogExport } from "../observe/access-outputs.ts";
+import { FlightRecorder } from "../observe/flight-recorder.ts";
 import type { Loop } from "../os/loop.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 
@@ -19,6 +20,7 @@ interface ThreadLogsDeps {
 export class ThreadLogs {
   readonly log: Log & { isDebug: boolean };
   readonly access: AccessLog;
+  readonly recorder: FlightRecorder;
   readonly #deps: ThreadLogsDeps;
   #outputs: AccessOutputs | undefined;
   #openExport: OpenLogExport | undefined;
@@ -31,6 +33,8 @@ export class ThreadLogs {
       { ...ACCESS_LOG_DEFAULTS, mode },
       { write: (lines, dropped) => deps.tell({ type: "access", lines, dropped }) },
     );
+    this.recorder = new FlightRecorder(deps.loop);
+    this.access.recorder = this.recorder;
     this.setMode(mode);
   }
 

@@ -369,6 +369,12 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
       case "watch":
         logs.read(message.turn, message.watch);
         return;
+      case "recall": {
+        const lines = logs.recorder.recall(message.recall, decisions);
+        const calls = { earlier: [], lines, skipped: 0, isLogged: false };
+        tell({ type: "watch", turn: message.turn, calls });
+        return;
+      }
       case "name_sockets":
         sharing.pause();
         tell({

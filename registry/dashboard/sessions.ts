@@ -2,9 +2,10 @@
 // its hash. A session ends with its time, with the operator's token, and with the server. People who log in by OpenID Connect have
 // their session in the store instead (people/login-book.ts), so every server of the mesh knows it.
 import { createHash } from "node:crypto";
+import type { Role } from "../../agent/api/roles.ts";
 import type { Clock } from "../../agent/base/clock.ts";
 import { hashOfSecret, makeSecret } from "../ca/secrets.ts";
-import { isExpired, tokenHashOf } from "../http/operator-token.ts";
+import { isExpired, rolesOf, tokenHashOf } from "../http/operator-token.ts";
 import type { LoginBook } from "../people/login-book.ts";
 import type { OperatorRecord, Store } from "../store/store.ts";
 
@@ -19,6 +20,11 @@ export interface OperatorSession {
   /** What a page of ours knows and a page of others does not: asked for where something is opened or changed. */
   readonly csrf: string;
   readonly expiresAtMs: number;
+}
+
+interface FoundSession extends OperatorSession {
+  /** As they are now. */
+  readonly roles: readonly Role[];
 }
 
 interface Kept extends OperatorSession {
@@ -64,21 +70,21 @@ export class OperatorSessions {
   }
 
   /** Undefined: there is none, it is over, or its operator's token is not valid any more. Finding it keeps it from idling. */
-  async find(secret: string | undefined): Promise<OperatorSession | undefined> {
+  async find(secret: string | undefined): Promise<FoundSession | undefined> {
     if (secret === undefined) return undefined;
     const hash = hashOfSecret(secret);
     const kept = this.#sessions.get(hash);
     if (kept === undefined) return this.#ofPerson(secret);
     const nowMs = this.#deps.clock.nowMs();
     const operators = await this.#deps.store.operators();
-    const isOperator = operators.some(
+    const operator = operators.find(
       (one) => tokenHashOf(one) === kept.secretSha256 && !isExpired(one, this.#deps.clock.wallMs()),
     );
     if (!this.#sessions.delete(hash)) return undefined; // logged out meanwhile
-    if (!isOperator || !this.#lives(kept, nowMs)) return undefined;
+    if (operator === undefined || !this.#lives(kept, nowMs)) return undefined;
     kept.usedAtMs = nowMs;
     this.#sessions.set(hash, kept);
-    return kept;
+    return { ...kept, roles: rolesOf(operator) };
   }
 
   /** Rejects if the session is in the store, and the store is away. */
@@ -87,11 +93,12 @@ export class OperatorSessions {
       await this.#deps.people.end(secret);
   }
 
-  async #ofPerson(secret: string): Promise<OperatorSession | undefined> {
+  async #ofPerson(secret: string): Promise<FoundSession | undefined> {
     const found = await this.#deps.people.find(secret, true);
     if (!found.ok) return undefined;
     return {
       operator: found.value.name,
+      roles: found.value.roles,
       csrf: csrfOf(secret),
       expiresAtMs: found.value.expiresAtMs,
     };

@@ -12,6 +12,7 @@
 import { SPEAKS_CREDENTIALS } from "../../agent/api/credentials.ts";
 import { type DecisionAnswer, SPEAKS_DECISIONS } from "../../agent/api/decisions.ts";
 import type { EdgeReport } from "../../agent/api/edges.ts";
+import type { Recall } from "../../agent/api/recordings.ts";
 import type { RolloutReport } from "../../agent/api/rollout-status.ts";
 import { type ServerList, SPEAKS_SERVERS } from "../../agent/api/server-list.ts";
 import type { AgentMessage, ServerMessage } from "../../agent/api/session.ts";
@@ -329,7 +330,7 @@ export class AgentSession {
     return this.#upgrades.ask((turn) => this.#tellSoon({ type: "upgrade", turn, order }));
   }
 
-  async watch(watch: Watch): Promise<Result<WatchAnswer, string>> {
+  async watch(watch: Watch | Recall): Promise<Result<WatchAnswer, string>> {
     const asked = this.#watches?.ask((turn) => this.#tellSoon({ type: "watch", turn, watch }));
     return asked ?? err("its agent is too old: run `meshctl upgrade` there");
   }

@@ -70,7 +70,7 @@ const explanation = z.strictObject({
   notes: z.array(text).max(NOTES_MAX),
 });
 
-const record = z.strictObject({
+export const decisionRecord = z.strictObject({
   id: name,
   cause: z.enum([
     "authorization",
@@ -105,7 +105,7 @@ const record = z.strictObject({
 
 const answer = z.strictObject({
   host: name,
-  record,
+  record: decisionRecord,
   reason: text,
   next: text.optional(),
   explanation: explanation.optional(),

@@ -11,7 +11,7 @@ import { FIELD } from "./edge-record.ts";
 export const FAILING_RATIO = 0.05;
 export const DEGRADED_RATIO = 0.01;
 /** Share of refused requests (401, 403, 429) from which it is degraded: that may well be what policy wants. */
-const REFUSED_RATIO = 0.05;
+export const REFUSED_RATIO = 0.05;
 
 const at = (sum: Float64Array, field: number): number => sum[field] ?? 0;
 /** Connections that were tried: one that was never opened is only counted when it ends. */
@@ -140,12 +140,15 @@ const FLAGS: Readonly<Record<string, string>> = {
   RL: "a rate limit",
 };
 
+/** The meaning of the first flag. */
+export const flagWords = (flags: string): string | undefined => FLAGS[flags.split(",")[0] ?? ""];
+
 function wordsOf({ status, flags }: FailedAnswer): string {
   const code = status === 0 ? "no answer" : String(status);
   if (flags === "-" || flags === "") {
     if (status === 403) return "403 (a policy, or the app)";
     return `${code} (the app's own answer)`;
   }
-  const words = FLAGS[flags.split(",")[0] ?? ""];
+  const words = flagWords(flags);
   return words === undefined ? `${code} ${flags}` : `${code} ${flags} (${words})`;
 }

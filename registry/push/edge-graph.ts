@@ -10,9 +10,17 @@ import {
   type GraphView,
   type NodeView,
   UNKNOWN,
+  WINDOW_SECONDS_MIN,
 } from "../../agent/api/edges.ts";
 import { PLAINTEXT } from "../../agent/policy/explain/directory.ts";
-import { figuresOf, healthOf, isIdle, problemOf, refusedRatioOf } from "./edge-figures.ts";
+import {
+  figuresOf,
+  healthOf,
+  isIdle,
+  problemOf,
+  REFUSED_RATIO,
+  refusedRatioOf,
+} from "./edge-figures.ts";
 import type { EdgeHistory } from "./edge-history.ts";
 import { type EdgeRecord, FIELD, FIELDS, windowBefore } from "./edge-record.ts";
 import type { MeshFacts } from "./mesh-facts.ts";
@@ -70,7 +78,42 @@ export function graphOf(
   };
 }
 
-function heardIn(history: EdgeHistory, { nowMs, windowSeconds }: GraphQuestion): Heard[] {
+/** An edge that fails, or of which many calls are refused. */
+export interface RedEdge extends Pick<Edge, "source" | "destination" | "protocol"> {
+  readonly id: string;
+  readonly health: "failing" | "degraded";
+  readonly problem: string;
+  /** Larger is worse. Failing is worse than refused. */
+  readonly severity: number;
+  /** Of both ends, with failed or refused calls; the most first. */
+  readonly records: readonly EdgeRecord[];
+}
+
+/** Judged by the shortest window. An edge that is red in a longer window was red in one of these. */
+export function redEdges(history: History, facts: MeshFacts, nowMs: number): RedEdge[] {
+  const naming = new Naming(facts, "service");
+  const heard = heardIn(history, { nowMs, windowSeconds: WINDOW_SECONDS_MIN, by: "service" });
+  const bad = ({ sum }: Heard): number =>
+    (sum[FIELD.failed] ?? 0) + (sum[FIELD.broken] ?? 0) + (sum[FIELD.refused] ?? 0);
+  const witnesses = Map.groupBy(
+    heard.filter((one) => bad(one) > 0).sort((a, b) => bad(b) - bad(a)),
+    ({ record: { facts: one } }) =>
+      edgeId(naming.caller(one.source), naming.called(one.service, one.destination), one.protocol),
+  );
+  return merged(oneWord(heard), naming).flatMap((edge) => {
+    const { id, health, figures, problem = "" } = edgeView(edge, WINDOW_SECONDS_MIN);
+    const { successRatio = 1, refusedRatio = 0 } = figures;
+    if (health !== "failing" && (health !== "degraded" || refusedRatio < REFUSED_RATIO)) return [];
+    const { source, destination, protocol } = edge;
+    const severity = health === "failing" ? 2 - successRatio : refusedRatio;
+    const records = (witnesses.get(id) ?? []).map(({ record }) => record);
+    return [{ id, source, destination, protocol, health, problem, severity, records }];
+  });
+}
+
+type History = Pick<EdgeHistory, "records">;
+
+function heardIn(history: History, { nowMs, windowSeconds }: GraphQuestion): Heard[] {
   const window = windowBefore(nowMs, windowSeconds * 1000, EDGE_REPORT_INTERVAL_MS);
   const sinceMs = window.firstSlot * window.slotMs;
   return [...history.records].map((record) => {

@@ -1,6 +1,11 @@
 // One edge's last hour, of bounded size: slots of SLOT_MS for the last minutes, one of a minute for the hour. What a report tells of
 // [from, to) is spread over the slots it overlaps, so that a steady rate shows as steady, however reports and slots fall.
-import { type EdgeSample, type FailedAnswer, HISTOGRAM_BOUNDS } from "../../agent/api/edges.ts";
+import {
+  type EdgeSample,
+  type FailedAnswer,
+  HISTOGRAM_BOUNDS,
+  REFUSALS,
+} from "../../agent/api/edges.ts";
 
 export const SLOT_MS = 5_000;
 const SLOTS = 64;
@@ -25,8 +30,6 @@ export const FIELD = {
   latencies: 7,
 } as const;
 export const FIELDS = FIELD.latencies + HISTOGRAM_BOUNDS.length + 1;
-
-const REFUSALS = [401, 403, 429];
 
 interface HeardAnswer extends FailedAnswer {
   readonly atMs: number;

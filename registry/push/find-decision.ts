@@ -63,7 +63,8 @@ function byOwnPolicies(told: DecisionAnswer, { hub, mesh }: FindDeps): DecisionA
   return { ...own, explanation: then, reason: then.reason, next: undefined };
 }
 
-function compiledOn(
+/** `title`: `NAMESPACE/NAME`. Undefined: the host does not run that workload. */
+export function compiledOn(
   host: string,
   title: string | undefined,
   latest: Publication,

@@ -2,6 +2,7 @@
 // and all changes within the pause share the next push. Agents that read no deltas are costly, so they have their own pace.
 
 import type { EdgeReport } from "../../agent/api/edges.ts";
+import type { Recall } from "../../agent/api/recordings.ts";
 import type { RolloutReport } from "../../agent/api/rollout-status.ts";
 import type { ServerList } from "../../agent/api/server-list.ts";
 import { copyReason, type ResourceDocument } from "../../agent/api/session.ts";
@@ -274,7 +275,7 @@ export class Hub {
   }
 
   /** Undefined: the host's agent has no session here. */
-  watch(host: string, watch: Watch): Promise<Result<WatchAnswer, string>> | undefined {
+  watch(host: string, watch: Watch | Recall): Promise<Result<WatchAnswer, string>> | undefined {
     return this.#sessions.get(host)?.watch(watch);
   }
 

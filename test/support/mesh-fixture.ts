@@ -13,6 +13,7 @@ import { SharedSlots } from "../../agent/base/slots.ts";
 import { TimerWheel } from "../../agent/base/timer-wheel.ts";
 import { AccessLog, type AccessLogMode } from "../../agent/observe/access-log.ts";
 import { DecisionBook } from "../../agent/observe/decision-book.ts";
+import { FlightRecorder } from "../../agent/observe/flight-recorder.ts";
 import { type SeriesAnnouncement, SeriesTable } from "../../agent/observe/series.ts";
 import { webSocketKeys } from "../../agent/os/websocket-keys.ts";
 import { verifyToken } from "../../agent/pki/token-signature.ts";
@@ -259,6 +260,7 @@ export class Host {
   readonly plane: DataPlane;
   readonly slots: SharedSlots;
   readonly decisions: DecisionBook;
+  readonly recorder: FlightRecorder;
   /** As the agent's log tells them. */
   readonly refusals: LogFields[] = [];
   readonly log: Record<string, unknown>[] = [];
@@ -305,6 +307,8 @@ export class Host {
         },
       },
     );
+    this.recorder = new FlightRecorder(fabric.clock);
+    this.#accessLog.recorder = this.recorder;
     const http2 = sharedByThread(options.config?.headersMax ?? DATA_PLANE_DEFAULTS.headersMax, {
       soon: (task) => void fabric.clock.after(0, task),
       now: () => fabric.clock.nowMs(),

@@ -161,6 +161,7 @@ function exclusionOf(
 // ---- ALLOW: the rule that is one clause away, else a rule of its own
 
 function allowance(workload: Judged, question: Question): Part {
+  if (question.wantsOwnRule === true) return ownRule(workload, question);
   const { allow } = workload.authorization;
   for (const find of [byCaller, byOperation, byCondition]) {
     for (const { policy, rules } of allow) {
@@ -282,15 +283,20 @@ function ownRule({ namespace, authorization }: Judged, question: Question): Part
   const [clause, value] = who;
   const rule = { from: [{ source: { [clause]: [value] } }], to: [{ operation }] };
   const base = { kind: "AuthorizationPolicy", name: policy, edit: "add" } as const;
-  return { changes: [{ ...base, path: "spec.rules", value: rule }] };
+  const change = { ...base, path: "spec.rules", value: rule };
+  if (question.wantsOwnRule !== true) return { changes: [change] };
+  const callers = clause === "ipBlocks" ? "at that address" : "with that identity";
+  const note = `the rule admits every program ${callers}, to every workload that ${policy} selects`;
+  return { changes: [change], notes: [note] };
 }
 
 function operationOf(question: Question): object | undefined {
-  if (question.request === undefined) return { ports: [String(question.destination.port)] };
+  const ports = [String(question.destination.port)];
+  if (question.request === undefined) return { ports };
   const [method, path] = [valueFor("methods", question), valueFor("paths", question)];
   return method === undefined || path === undefined
     ? undefined
-    : { methods: [method], paths: [path] };
+    : { methods: [method], paths: [path], ...(question.wantsOwnRule === true ? { ports } : {}) };
 }
 
 /** Means itself and nothing else where policies take patterns (`*`, path templates). */

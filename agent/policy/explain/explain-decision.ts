@@ -46,11 +46,16 @@ export function explainDecision({ record, workload }: Recorded, now: Now): Decis
   return bounded(answer);
 }
 
-/** A limit that had no room then may have some now: what is said of now is whether policy lets it come that far. */
-function byPolicies(record: DecisionRecord, workload: LocalWorkload): Explanation | undefined {
+/** Judges a recorded call by this workload's policies. A limit counts as exhausted if it refused the call then.
+ *  Undefined: the workload lacks that port. `wantsOwnRule`: see Question. */
+export function byPolicies(
+  record: DecisionRecord,
+  workload: LocalWorkload,
+  wantsOwnRule = false,
+): Explanation | undefined {
   const port = portOf(workload, record.to.port);
   if (port === undefined) return undefined;
-  const explanation = explain(workload, port, questionOf(record, port));
+  const explanation = explain(workload, port, { ...questionOf(record, port), wantsOwnRule });
   if (record.cause === "concurrency") return withoutShare(explanation, record, workload);
   return record.cause === "rate_limit" ? withoutRoom(explanation, record, workload) : explanation;
 }

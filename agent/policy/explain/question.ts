@@ -23,6 +23,8 @@ export interface Question extends Asked {
   readonly service?: string | undefined;
   /** Header names (lower case), PATH and AUTHORITY, whose values somebody did not keep. */
   readonly notKept: ReadonlySet<string>;
+  /** Offer a new ALLOW rule for this call alone, rather than the smallest edit, which may admit a rule's other callers too. */
+  readonly wantsOwnRule?: boolean | undefined;
 }
 
 export const PATH = ":path";

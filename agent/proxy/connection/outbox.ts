@@ -36,6 +36,11 @@ export class Outbox {
     return this.#keepsMax > 0 || !this.#hasLeft;
   }
 
+  /** Reads all bytes since keep(). Undefined: some of them are gone. */
+  peek<T>(read: (bytes: Uint8Array, start: number, end: number) => T): T | undefined {
+    return this.#buffer && this.isReplayable ? read(this.#buffer, 0, this.#end) : undefined;
+  }
+
   /** Sends at once what the stream takes, and holds the rest. Without a stream holds all. True: nothing is left unsent. */
   send(stream: Stream | undefined, bytes: Uint8Array, start: number, end: number): boolean {
     let taken = 0;

@@ -9,6 +9,7 @@ import type { RequestHead, ResponseHead } from "../../protocol/http1/head.ts";
 import type { Target } from "../upstream/http-upstream.ts";
 import type { GrpcCall } from "./grpc-call.ts";
 import { KeptHead } from "./kept-head.ts";
+import type { RequestLine } from "./request-line.ts";
 import type { ForwardPlan } from "./traffic-plan.ts";
 
 /** The heads of one request and its response. An Exchange reuses it. */
@@ -57,6 +58,7 @@ export class RequestEntry {
 export interface EndedRequest {
   readonly startMs: number;
   readonly entry: RequestEntry | undefined;
+  readonly line?: RequestLine | undefined;
   readonly plan: ForwardPlan | undefined;
   readonly target: Target | undefined;
   /** 0: the client got no answer. */
@@ -76,7 +78,7 @@ export interface EndedRequest {
 }
 
 /** What an errors-only access log writes down. */
-const isFailed = ({ status, flags, grpc }: EndedRequest): boolean =>
+export const isFailed = ({ status, flags, grpc }: EndedRequest): boolean =>
   status >= 400 || status === 0 || flags !== "-" || grpc.isFailed;
 
 /** Query parameters that hold tokens: RFC 6750 2.3, and what a RequestAuthentication of this host names. */
@@ -145,6 +147,9 @@ export class EndedCall implements LoggedCall {
   get isFailed(): boolean {
     return isFailed(this.#request);
   }
+  get grpcStatus(): string | undefined {
+    return this.#request.grpc.label;
+  }
   get attempts(): number {
     return this.#request.tries.attempts;
   }
@@ -180,10 +185,11 @@ function requestRecord(
   { durationMs, wallMs }: { durationMs: number; wallMs: number },
 ): AccessRecord {
   const { entry, plan } = request;
+  const named = entry ?? request.line;
   return {
     start_time: new Date(wallMs - durationMs).toISOString(),
-    method: entry?.method,
-    path: entry?.path,
+    method: named?.method,
+    path: named?.path,
     protocol: downstream.speaks ?? versionOf(request),
     response_code: request.status,
     grpc_status: request.grpc.label,
@@ -196,8 +202,8 @@ function requestRecord(
     duration: Math.round(durationMs),
     user_agent: entry?.request.joined("user-agent"),
     x_forwarded_for: entry?.request.joined("x-forwarded-for"),
-    request_id: entry?.requestId,
-    trace_id: entry?.traceId,
+    request_id: named?.requestId,
+    trace_id: named?.traceId,
     authority: entry?.authority,
     upstream_host: request.target?.endpoint.id,
     upstream_local_address: request.tries.localEnd,

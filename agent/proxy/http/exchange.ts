@@ -10,7 +10,7 @@ import type { RequestHead } from "../../protocol/http1/head.ts";
 import { isIdempotent } from "../../resilience/retry.ts";
 import { FAILURES, type Failure, withRetriesSpent } from "../upstream/failure.ts";
 import type { Asker, HttpUpstream, Target } from "../upstream/http-upstream.ts";
-import { RequestEntry } from "./access-record.ts";
+import { isFailed, RequestEntry } from "./access-record.ts";
 import { BodyPace } from "./body-pace.ts";
 import { asksLogin, offersLogin } from "./connection-login.ts";
 import { CountedRequest } from "./counted-request.ts";
@@ -20,6 +20,7 @@ import { type KeptView, keptView } from "./head-view.ts";
 import type { HeldRequest } from "./held-request.ts";
 import { Place } from "./place.ts";
 import type { RequestContext } from "./request-context.ts";
+import { lineOfBytes, lineOfHead, type RequestLine } from "./request-line.ts";
 import type { RequestTrace } from "./request-trace.ts";
 import { type Receiver, ResponseWriter } from "./response-writer.ts";
 import {
@@ -81,6 +82,8 @@ export class Exchange implements Due, Asker {
   held: HeldRequest | undefined;
   /** Kept for the access log, when it is on. */
   entry: RequestEntry | undefined;
+  /** Set when the request fails, for the flight recorder. */
+  line: RequestLine | undefined;
   /** Undefined: the request is not traced, or has ended. */
   trace: RequestTrace | undefined;
   /** The memory of `entry`, for the next request. */
@@ -130,6 +133,7 @@ export class Exchange implements Due, Asker {
     this.plan = undefined;
     this.held = undefined;
     this.entry = undefined;
+    this.line = undefined;
     this.trace = undefined;
     this.upgrade = undefined;
     this.tries.target = undefined;
@@ -196,8 +200,9 @@ export class Exchange implements Due, Asker {
     }
   }
 
-  /** Answered here, without an upstream. */
-  answer(answer: LocalAnswer): void {
+  /** Answered here, without an upstream. `head`: the request's, if it could be read. */
+  answer(answer: LocalAnswer, head?: RequestHead): void {
+    if (answer.status >= 400 || answer.grpcStatus) this.line = head ? lineOfHead(head) : {};
     this.#ignoreRest();
     this.flags = answer.flag;
     this.details = answer.details;
@@ -485,6 +490,10 @@ export class Exchange implements Due, Asker {
   // ---- ends
 
   fail(failure: Failure): void {
+    // Within forward(), the head is still in the sender, and the answer may overwrite it.
+    const { sender } = this.#context;
+    if (this.state === "trying" && this.requestBytes === 0)
+      this.line = lineOfBytes(sender.bytes, sender.start, sender.end);
     const isSpent = this.tries.areSpent && failure.side !== "downstream";
     this.flags = isSpent ? withRetriesSpent(failure.flag) : failure.flag;
     this.details = failure.details;
@@ -521,6 +530,7 @@ export class Exchange implements Due, Asker {
     this.state = "over";
     this.#totalDueMs = NEVER;
     this.#ignoreRest();
+    if (isFailed(this)) this.line ??= this.tries.readLine();
     this.tries.end();
     if (this.#holdsRequest) this.plan?.cluster?.releaseRequest();
     this.#holdsRequest = false;

@@ -129,9 +129,9 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
     return this.#takeRequest(exchange, head, bytes, headEnd, end, limit);
   }
 
-  #refuseClient(exchange: Exchange): void {
+  #refuseClient(exchange: Exchange, head: RequestHead): void {
     exchange.response.keepsAlive = false;
-    exchange.answer(answerOf(FAILURES.too_many_connections));
+    exchange.answer(answerOf(FAILURES.too_many_connections), head);
   }
 
   #awaitHead(bytes: Uint8Array, start: number, end: number): number {
@@ -171,12 +171,13 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
     const { client, tracing } = this.#role;
     if (tracing !== undefined && decision.is !== "held")
       exchange.trace = this.context.tracer?.begin(tracing, head, this.#activeMs - exchange.startMs);
-    if (client !== undefined && !this.context.attribute(this, client)) this.#refuseClient(exchange);
-    else if (decision.is === "answer") exchange.answer(decision);
+    if (client !== undefined && !this.context.attribute(this, client))
+      this.#refuseClient(exchange, head);
+    else if (decision.is === "answer") exchange.answer(decision, head);
     else if (decision.is === "held") {
       if (this.#wait(decision, exchange, head, headEnd, end)) return end;
-      exchange.answer(answerOf(FAILURES.too_many_held));
-    } else if (decision.cluster === undefined) exchange.answer(answerOf(FAILURES.no_cluster));
+      exchange.answer(answerOf(FAILURES.too_many_held), head);
+    } else if (decision.cluster === undefined) exchange.answer(answerOf(FAILURES.no_cluster), head);
     else {
       const fields = this.#role.fieldsFor(head, decision);
       exchange.forward(decision, head, fields, bytes, headEnd, stop, end, limit);

@@ -1,4 +1,4 @@
-// The end of every request, inbound and outbound. Only this file reports requests to metrics, traces and access log.
+// The end of every request, inbound and outbound. Only this file reports requests to metrics, traces, access log and flight recorder.
 import type { Stream } from "../../base/net.ts";
 import { EndedCall } from "./access-record.ts";
 import type { Exchange } from "./exchange.ts";
@@ -12,7 +12,8 @@ export function endRequest(
   downstream: Stream,
   { recentMs: nowMs, deps: { accessLog, clock, metrics } }: HttpContext,
 ): void {
-  if (exchange.entry !== undefined) exchange.entry.traceId = exchange.trace?.traceId;
+  const named = exchange.entry ?? exchange.line;
+  if (named !== undefined) named.traceId = exchange.trace?.traceId;
   exchange.trace?.end(exchange, downstream);
   exchange.trace = undefined;
   const family = role.familyOf(exchange);
@@ -30,7 +31,7 @@ export function endRequest(
     const labels = { stat_prefix: prefix, response_code: `${exchange.status}` };
     metrics.counter("ironmesh_route_requests_total", labels).add();
   }
-  if (!accessLog.isOn) return;
+  if (named === undefined && !accessLog.isOn) return;
   const durationMs = nowMs - exchange.startMs;
   accessLog.ended(new EndedCall(exchange, downstream, role, family.traffic, durationMs, clock));
 }

@@ -22,6 +22,7 @@ import { type Client, keepForClient } from "./connection-login.ts";
 import { LIMITED_FIELD } from "./denial.ts";
 import type { GrpcCall } from "./grpc-call.ts";
 import type { RequestContext } from "./request-context.ts";
+import { lineOfBytes, type RequestLine } from "./request-line.ts";
 import { Retries } from "./retries.ts";
 import type { ForwardPlan } from "./traffic-plan.ts";
 
@@ -146,6 +147,11 @@ export class Tries implements Waiter {
   /** An upstream failed it, and it was tried again. */
   get wereMany(): boolean {
     return this.#retries.count > 0;
+  }
+
+  /** From the copy for retries, until end(). Empty: the request was too large for one. */
+  readLine(): RequestLine {
+    return this.#outbox.peek(lineOfBytes) ?? {};
   }
 
   /** Bytes of the request, in order. False: the upstream does not keep up. */

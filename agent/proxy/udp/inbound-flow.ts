@@ -163,7 +163,7 @@ export class InboundFlow implements Flow {
 
   #log(flags: string): void {
     const { accessLog, clock } = this.#udp.plane.deps;
-    if (!accessLog.isOn) return;
+    if (!accessLog.wantsEnd(flags, this.#refusal !== undefined)) return;
     const { appAddress, appPort } = this.#inbound.at.port;
     const { arrival, caller, peerPort } = this.#ends;
     const durationMs = clock.nowMs() - this.#startMs;

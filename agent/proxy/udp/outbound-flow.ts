@@ -315,7 +315,7 @@ export class OutboundFlow implements Flow, SessionUser {
     const flags = limited !== undefined ? "RL" : this.#family === undefined ? "UF" : "-";
     this.#family?.closed(flags);
     const { accessLog, clock } = this.#udp.plane.deps;
-    if (!accessLog.isOn) return;
+    if (!accessLog.wantsEnd(flags)) return;
     const { from, original, outside } = this.#ends;
     const record = datagramRecord(flags, this.#tally, {
       startedAt: clock.wallMs() - (clock.nowMs() - this.#startMs),

@@ -15,7 +15,7 @@ import {
   refusedText,
   successText,
 } from "./format.ts";
-
+import { recordingLink } from "./recordings.ts";
 import { Whys } from "./why.ts";
 
 export interface DetailEvents {
@@ -105,6 +105,7 @@ export class Detail {
         { "data-health": edge.health },
         h("span", { class: "row" }, button, words),
         problem,
+        problem && recordingLink(edge),
         this.#whys.show(edge),
       );
     });

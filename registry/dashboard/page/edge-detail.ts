@@ -4,6 +4,7 @@ import { addressWith, link } from "./address.ts";
 import { type DetailEvents, figuresOf } from "./detail.ts";
 import { h, setAttribute, setText } from "./dom.ts";
 import { HEALTH_WORDS, LOCK_WORDS, nameOf } from "./format.ts";
+import { recordingLink } from "./recordings.ts";
 
 export class EdgeDetail {
   readonly element: HTMLElement;
@@ -32,6 +33,7 @@ export class EdgeDetail {
       h("header", {}, h("div", {}, heading, this.#where), this.#state, this.#close),
       this.#figures,
       this.#problem,
+      recordingLink(edge),
     );
   }
 

@@ -1,10 +1,14 @@
 // The views, in the order of the navigation. The browser tests visit every one.
 import { GRAPH } from "./graph-view.ts";
 import { PROPOSAL } from "./proposal.ts";
+import { RECORDINGS } from "./recordings.ts";
+import { REFUSED } from "./refused.ts";
 import type { ViewKind } from "./view.ts";
 
 export const VIEWS: readonly ViewKind[] = [
   GRAPH,
+  RECORDINGS,
+  REFUSED,
   // The proposal stays last: it matters only while a mesh is being adopted.
   PROPOSAL,
 ];

@@ -1,0 +1,139 @@
+// The page's routes for recordings and refused calls (record 93). Every operator sees that an edge failed, and who was refused.
+// Single calls need the tap role, which is checked at each request, and the audit records who read them.
+import { type Context, Hono } from "hono";
+import { getCookie } from "hono/cookie";
+import { createMiddleware } from "hono/factory";
+import {
+  type RecordingPage,
+  type RecordingsPage,
+  type RefusalPage,
+  type RefusalsPage,
+  withoutParameters,
+} from "../../agent/api/recordings.ts";
+import { mayTap, type Role, tapperOf } from "../../agent/api/roles.ts";
+import { Budgets } from "../../agent/base/budgets.ts";
+import type { Clock } from "../../agent/base/clock.ts";
+import { err, ok, type Result } from "../../agent/base/result.ts";
+import { refuse, tooSoon } from "../http/answers.ts";
+import type { Limits } from "../http/limits.ts";
+import type { Bindings } from "../http/peer.ts";
+import { compiledOn, findDecision } from "../push/find-decision.ts";
+import type { Hub } from "../push/hub.ts";
+import type { Mesh } from "../push/mesh.ts";
+import { isOwnDecision } from "../push/recall.ts";
+import type { Recordings } from "../push/recordings.ts";
+import { namespaceOf, refusalPage, refusalRows } from "../push/refusal-view.ts";
+import { type Refusal, Refusals } from "../push/refusals.ts";
+import { COOKIE } from "./guard.ts";
+import { recordingPage, summaryOf } from "./recording-view.ts";
+import type { OperatorSessions } from "./sessions.ts";
+
+export interface RecorderDeps {
+  readonly hub: Hub;
+  readonly mesh: Pick<Mesh, "settings" | "changeAccess">;
+  readonly recordings: Recordings;
+  readonly sessions: OperatorSessions;
+  readonly limits: Limits;
+  readonly clock: Clock;
+}
+
+type Env = { Bindings: Bindings; Variables: { operator: string; roles: readonly Role[] } };
+
+/** As for a tap, the audit gets one record for each hour of reading. */
+const AUDITED = { burst: 1, regainMs: 3_600_000 };
+const AUDIT_LINE = "read recorded and refused calls on the page, for up to an hour";
+const NOT_KEPT =
+  "this server has no such recording: it records an edge from 5 % of failed or refused calls, and keeps that for a day or until it restarts";
+
+export function recorderRoutes(deps: RecorderDeps) {
+  const { hub, mesh, recordings, clock } = deps;
+  const refusals = new Refusals(hub, clock);
+  const audited = auditor(deps);
+  const operator = onlySessions(deps);
+  return new Hono<Env>()
+    .get("/recordings", operator, (c) => {
+      const atMs = clock.wallMs();
+      const summaries = recordings.all.map((one) => summaryOf(one, atMs)).reverse();
+      const { isFull } = recordings;
+      return c.json({ atMs, recordings: summaries, isFull } satisfies RecordingsPage);
+    })
+    .get("/recording", operator, async (c) => {
+      const { id, edge } = c.req.query();
+      const recording = recordings.all.findLast((one) => one.id === id || one.edge.id === edge);
+      const { latest } = hub;
+      if (recording === undefined || latest === undefined)
+        return refuse(c, 404, "not_found", NOT_KEPT);
+      const viewing = { roles: c.get("roles"), latest, mesh: mesh.settings, atMs: clock.wallMs() };
+      const page: RecordingPage = recordingPage(recording, viewing);
+      return page.calls.length > 0 ? audited(c, page) : c.json(page);
+    })
+    .get("/refusals", operator, async (c) => {
+      const { refusals: all, ...coverage } = await refusals.read();
+      const rows = refusalRows(all, c.get("roles"));
+      const hosts = hub.latest?.facts.hostCount ?? 0;
+      const page: RefusalsPage = { ...coverage, atMs: clock.wallMs(), rows, hosts };
+      return rows.some(({ call }) => call) ? audited(c, page) : c.json(page);
+    })
+    .get("/refusal", operator, async (c) => {
+      const found = await findRefusal(deps, refusals, c.req.query("id") ?? "");
+      if (!found.ok) return refuse(c, 404, "unknown_decision", found.error);
+      const { host, record } = found.value;
+      const namespace = namespaceOf(record);
+      if (!mayTap(c.get("roles"), namespace))
+        return refuse(c, 403, "forbidden", `this needs the role ${tapperOf(namespace)} or admin`);
+      const workload =
+        hub.latest && compiledOn(host, record.to.workload, hub.latest, mesh.settings);
+      const page: RefusalPage = refusalPage(found.value, workload, clock.wallMs());
+      return audited(c, page);
+    });
+}
+
+const onlySessions = ({ sessions, limits }: RecorderDeps) =>
+  createMiddleware<Env>(async (c, next) => {
+    const session = await sessions.find(getCookie(c, COOKIE, "host"));
+    if (session === undefined)
+      return refuse(c, 401, "not_logged_in", "log in with an operator's token");
+    c.set("operator", session.operator);
+    c.set("roles", session.roles);
+    const waitMs = limits.poll(session.operator);
+    return waitMs > 0 ? tooSoon(c, waitMs, "too many requests by this operator") : next();
+  });
+
+/** Answers with `page` once the audit has the reading. It rejects if the store is away, so nothing is read unrecorded. */
+function auditor({ mesh, limits, clock }: RecorderDeps) {
+  const budgets = new Budgets(AUDITED, clock);
+  return async (c: Context<Env>, page: object): Promise<Response> => {
+    const who = c.get("operator");
+    if (budgets.isWhole(who)) {
+      const waitMs = limits.write(who);
+      if (waitMs > 0) return tooSoon(c, waitMs, "too many requests by this operator");
+      const change = { putOperators: [], removeOperators: [], removeTokens: [] };
+      await mesh.changeAccess(() =>
+        ok({ ...change, who, atMs: clock.wallMs(), what: [AUDIT_LINE] }),
+      );
+      budgets.take(who);
+    }
+    return c.json(page);
+  };
+}
+
+/** The server's own copies come first, because the host may have dropped the decision. The error says what to do. */
+async function findRefusal(
+  { hub, mesh, recordings }: RecorderDeps,
+  refusals: Refusals,
+  id: string,
+): Promise<Result<Refusal, string>> {
+  const recorded = recordings.all
+    .flatMap(({ witnesses }) => witnesses)
+    .flatMap(({ host, calls }) =>
+      calls.flatMap(({ decision: record }) => (record ? { host, record } : [])),
+    );
+  const kept = [...refusals.last, ...recorded.reverse()].find(({ record }) => record.id === id);
+  if (kept !== undefined) return ok(kept);
+  const found = await findDecision({ hub, mesh: mesh.settings }, id);
+  if (!found.ok) return err(`${found.error.message}: ${found.error.next}`);
+  const { host, record } = found.value;
+  return isOwnDecision(hub, host, record)
+    ? ok({ host, record: withoutParameters(record) })
+    : err(`host ${host} does not run the workload of that decision`);
+}

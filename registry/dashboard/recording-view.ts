@@ -1,0 +1,100 @@
+// A recording as one operator may see it. Each call needs the role that `meshctl tap` needs for it.
+import { UNKNOWN } from "../../agent/api/edges.ts";
+import type { RecordingPage, RecordingSummary, ShownCall } from "../../agent/api/recordings.ts";
+import { mayTap, type Role, tapperOf } from "../../agent/api/roles.ts";
+import type { MeshSettings } from "../../agent/api/session.ts";
+import { TRACE_URL, traceUrlOf } from "../../agent/api/trace-url.ts";
+import { flagWords } from "../push/edge-figures.ts";
+import { meshDirectory } from "../push/explain-mesh.ts";
+import { isOngoing, type Recording, type Witness } from "../push/recordings.ts";
+import { reasonOf } from "../push/refusal-view.ts";
+import type { Publication } from "../push/units.ts";
+import { planWatch } from "../push/watch-plan.ts";
+
+export interface Viewing {
+  readonly roles: readonly Role[];
+  readonly latest: Publication;
+  readonly mesh: MeshSettings;
+  readonly atMs: number;
+}
+
+export function summaryOf(recording: Recording, atMs: number): RecordingSummary {
+  const { id, edge, startedAtMs, lastRedAtMs } = recording;
+  const { source, destination, protocol, health, problem } = edge;
+  return {
+    ...{ id, protocol, health, problem, startedAtMs, lastRedAtMs },
+    edge: edge.id,
+    source: nameOf(source),
+    destination: nameOf(destination),
+    isOngoing: isOngoing(recording, atMs),
+  };
+}
+
+function nameOf({ kind, name, namespace }: Recording["edge"]["source"]): string {
+  if (kind === "host") return `host ${name}`;
+  return kind === "outside" || namespace === "" ? name : `${name}.${namespace}`;
+}
+
+export function recordingPage(recording: Recording, viewing: Viewing): RecordingPage {
+  const { witnesses } = recording;
+  const config = viewing.latest.facts.resources.find(({ kind }) => kind === "MeshConfig");
+  const template = config?.metadata.annotations?.[TRACE_URL];
+  const open = witnesses.filter((one) => maySee(one, viewing));
+  const closed = witnesses.filter((one) => !open.includes(one));
+  const calls = open.flatMap(({ host, facts: { reporter }, calls: kept }) =>
+    kept.map(({ agoMs: _, decision, ...call }) => ({
+      ...{ ...call, host, reporter },
+      id: `${host} ${call.id}`,
+      meaning: call.flags === "-" ? answeredBy(call, reporter) : flagWords(call.flags),
+      decision: decision && { id: decision.id, reason: reasonOf(decision) },
+    })),
+  );
+  return {
+    ...summaryOf(recording, viewing.atMs),
+    atMs: viewing.atMs,
+    calls: onceEach(calls)
+      .map((call) => ({ ...call, traceUrl: traceUrlOf(template, call.traceId) }))
+      .sort((a, b) => b.atMs - a.atMs),
+    missingRoles: [...new Set(closed.map((one) => tapperOf(ownNamespaceOf(one))))],
+    gaps: witnesses.flatMap(({ host, error }) => (error === undefined ? [] : [{ host, error }])),
+  };
+}
+
+/** Of a call without flags. For an answer of the agent, it is Envoy's details. */
+function answeredBy({ details }: Pick<ShownCall, "details">, reporter: string): string | undefined {
+  if (details !== "via_upstream") return details;
+  return reporter === "source" ? "the called end's answer" : "the app's own answer";
+}
+
+/** `*`: a program of no workload. */
+function ownNamespaceOf({ facts }: Witness): string {
+  const { workload, namespace } = facts.reporter === "source" ? facts.source : facts.destination;
+  return workload === UNKNOWN ? "*" : namespace;
+}
+
+/** As `tap WORKLOAD`, or at a caller's host as `tap SERVICE --callers`. */
+function maySee(witness: Witness, { roles, latest, mesh }: Viewing): boolean {
+  const { reporter, service: target } = witness.facts;
+  if (mayTap(roles, ownNamespaceOf(witness))) return true;
+  if (reporter !== "source" || target === UNKNOWN) return false;
+  const request = { kind: "tap", target, side: "callers", nonce: "", rate: 1, tail: 0 } as const;
+  const plan = planWatch(request, meshDirectory(latest, mesh), latest.facts);
+  return plan.ok && plan.value.namespaces.every((one) => mayTap(roles, one));
+}
+
+/** Both ends record a call. The caller's record is left out if it only passed on the called end's answer. */
+function onceEach(calls: readonly ShownCall[]): ShownCall[] {
+  const keyOf = ({ requestId, method, path, status }: ShownCall): string =>
+    JSON.stringify([requestId, method, path, status]);
+  const called = calls.filter(({ reporter }) => reporter === "destination");
+  const keys = new Set(called.filter(({ requestId }) => requestId !== undefined).map(keyOf));
+  const isEcho = (call: ShownCall): boolean =>
+    call.reporter === "source" &&
+    call.flags === "-" &&
+    call.attempts === 1 &&
+    keys.has(keyOf(call));
+  const traces = new Map(calls.filter(isEcho).map((call) => [keyOf(call), call.traceId]));
+  return calls
+    .filter((call) => !isEcho(call))
+    .map((call) => ({ ...call, traceId: call.traceId ?? traces.get(keyOf(call)) }));
+}
