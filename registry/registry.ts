@@ -53,6 +53,7 @@ import { Recordings } from "./push/recordings.ts";
 import { RolloutKeeper } from "./push/rollout-keeper.ts";
 import { ServerPresence } from "./push/server-presence.ts";
 import { StepKeeper } from "./push/step-keeper.ts";
+import { TrafficSeries } from "./push/traffic-series.ts";
 import { storedPart } from "./sources/part-change.ts";
 import { Sources } from "./sources/sources.ts";
 import type { SourcesFile } from "./sources/sources-file.ts";
@@ -136,6 +137,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     writePrivateFile(join(config.stateDir, "ca-sha256"), `${issuer.caSha256}\n`);
     const signer = new ServerSigner();
     const edges = new EdgeHistory({ clock, log });
+    const series = new TrafficSeries({ clock, edges, facts: () => hub.latest?.facts ?? NO_FACTS });
     let gossip: GossipSession | undefined;
     const vault = new Vault(issuer.vaultKey);
     let rollouts: RolloutKeeper | undefined;
@@ -148,6 +150,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       isSilent: (host) => gossip?.isSilent(host) ?? false,
       openSecret: ({ name, sealed }) => vault.open(name, sealed),
       heard: (host, report) => {
+        series.beforeReport();
         edges.hear(host, report, hub.latest?.facts ?? NO_FACTS);
         recordings.hear(report);
       },
@@ -258,7 +261,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     app.route(
       "/",
       dashboardRoutes({
-        ...{ store, mesh, hub, clock, log, people, logins, limits },
+        ...{ store, mesh, hub, clock, log, people, logins, limits, series },
         sessions: operators,
         ...adoption,
       }),

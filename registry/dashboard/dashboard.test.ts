@@ -125,6 +125,7 @@ describe("what is served", () => {
       "/dashboard/session",
       "/dashboard/service?host=web.default.mesh",
       "/dashboard/explain?from=web&to=shop",
+      "/dashboard/series?range=day",
     ]) {
       const { status, text } = await ask("GET", path, { cookie: "__Host-ironmesh-session=guess" });
       expect(status).toBe(401);

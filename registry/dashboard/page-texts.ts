@@ -25,5 +25,6 @@ export const textOf = (file: string): string => readFileSync(place(file), "utf8"
 /** Every style sheet of the page. page.css is last, because its rules for narrow windows override the others. */
 export function styles(): string {
   const others = readdirSync(place("")).filter((file) => /(?<!^page)\.css$/.test(file));
-  return [...others.sort(), "page.css"].map(textOf).join("");
+  const charts = "../../../node_modules/uplot/dist/uPlot.min.css";
+  return [charts, ...others.sort(), "page.css"].map(textOf).join("");
 }

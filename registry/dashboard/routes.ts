@@ -23,6 +23,7 @@ import { NEW_OPERATOR_TOKEN, OPERATOR_REFUSALS, operatorOf } from "../http/opera
 import type { Bindings } from "../http/peer.ts";
 import type { LoginBook } from "../people/login-book.ts";
 import { NO_FACTS } from "../push/mesh-facts.ts";
+import type { TrafficSeries } from "../push/traffic-series.ts";
 import type { Store } from "../store/store.ts";
 import { ASSETS } from "./assets.ts";
 import { areEqualTexts, COOKIE, CSRF_FIELD, guarded, isSameOrigin } from "./guard.ts";
@@ -39,6 +40,7 @@ const LOGIN_BYTES_MAX = 4_096;
 const AUDIT_SEARCHED_MAX = 1_000;
 
 export interface DashboardDeps extends ExplainDeps, AdoptionDeps, LoginRoutesDeps {
+  readonly series: TrafficSeries;
   readonly people: LoginBook;
   readonly store: Store;
   readonly sessions: OperatorSessions;
@@ -65,6 +67,7 @@ export function dashboardRoutes(deps: DashboardDeps) {
     .route("/dashboard", sessionRoutes(deps))
     .route("/dashboard", providerRoutes(deps))
     .get("/dashboard/service", (c) => serviceAnswer(c, deps))
+    .get("/dashboard/series", (c) => seriesAnswer(c, deps))
     .get("/dashboard/proposal", (c) => proposalAnswer(c, deps))
     .get("/dashboard/explain", async (c) =>
       (await deps.sessions.find(getCookie(c, COOKIE, "host"))) === undefined
@@ -161,6 +164,19 @@ async function serviceAnswer(
   });
   if (view === undefined) return refuse(c, 404, "not_found", "there is no such service any more");
   return c.json(view satisfies ServiceView);
+}
+
+async function seriesAnswer(
+  c: Context<Env>,
+  { series, hub, sessions }: DashboardDeps,
+): Promise<Response> {
+  if ((await sessions.find(getCookie(c, COOKIE, "host"))) === undefined) return refuseNobody(c);
+  const [range, service] = [c.req.query("range"), c.req.query("service") || undefined];
+  if (range !== "hour" && range !== "day")
+    return refuse(c, 400, "invalid_range", "range must be hour or day");
+  if (service !== undefined && !hub.latest?.facts.services.has(service))
+    return refuse(c, 404, "not_found", "there is no such service any more");
+  return c.json(series.view(range, service));
 }
 
 async function proposalAnswer(

@@ -22,7 +22,7 @@ import {
   refusedRatioOf,
 } from "./edge-figures.ts";
 import type { EdgeHistory } from "./edge-history.ts";
-import { type EdgeRecord, FIELD, FIELDS, windowBefore } from "./edge-record.ts";
+import { type EdgeRecord, FIELD, FIELDS, type Window, windowBefore } from "./edge-record.ts";
 import type { MeshFacts } from "./mesh-facts.ts";
 
 export interface GraphQuestion {
@@ -123,6 +123,22 @@ function heardIn(history: History, { nowMs, windowSeconds }: GraphQuestion): Hea
   });
 }
 
+/** The calls of a window (FIELDS numbers) by the host of the called service, or UNKNOWN. Each call counts once. */
+export function sumsByService(history: EdgeHistory, window: Window): Map<string, Float64Array> {
+  const heard = [...history.records].map((record) => {
+    const sum = new Float64Array(FIELDS);
+    record.sum(sum, window);
+    return { record, sum, answers: [] };
+  });
+  const sums = new Map<string, Float64Array>();
+  for (const { record, sum } of oneWord(heard)) {
+    const known = sums.get(record.facts.service);
+    if (known === undefined) sums.set(record.facts.service, sum);
+    else addTo(known, sum);
+  }
+  return sums;
+}
+
 /** Of two words on the same traffic, one. */
 function oneWord(heard: readonly Heard[]): Heard[] {
   const groups = new Map<string, Heard[]>();
@@ -200,7 +216,7 @@ function merged(heard: readonly Heard[], naming: Naming): Edge[] {
 const edgeId = (from: Node, to: Node, protocol: string): string =>
   `${from.id}>${to.id}>${protocol}`;
 
-function addTo(sum: Float64Array, more: Float64Array): void {
+export function addTo(sum: Float64Array, more: Float64Array): void {
   for (let i = 0; i < FIELDS; i++) sum[i] = (sum[i] as number) + (more[i] as number);
 }
 

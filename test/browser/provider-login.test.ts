@@ -67,6 +67,22 @@ test(
 );
 
 test(
+  "a link to a view survives the visit to the provider",
+  async () => {
+    const link = `${mesh.registry.url}/dashboard/#/traffic?range=hour`;
+    await page.context().clearCookies();
+    await page.goto(link);
+    await page.click("#provider");
+    await fillForms("ann");
+    await page.waitForSelector("h1:text-is('Traffic')");
+    expect(page.url()).toBe(link);
+    await page.click("text=Log out");
+    await page.waitForSelector("#provider");
+  },
+  TIMEOUT_MS,
+);
+
+test(
   "a login opens the graph, outlives a restart of the server, and its cookie is no token of the API",
   async () => {
     await logIn("ann");

@@ -114,7 +114,7 @@ export class ReportingMesh {
     if (applied.status !== 200) throw new Error(JSON.stringify(applied.body));
   }
 
-  /** Joins the host with grants for these accounts of `default` and opens its session. */
+  /** Joins the host with grants for these accounts (NAMESPACE/NAME, or a name in `default`) and opens its session. */
   join(host: string, address: string, ...accounts: readonly string[]): Promise<void> {
     return this.joinAs(host, address, {}, ...accounts);
   }
@@ -126,7 +126,7 @@ export class ReportingMesh {
     hello: object,
     ...accounts: readonly string[]
   ): Promise<void> {
-    const serviceAccounts = accounts.map((account) => `default/${account}`);
+    const serviceAccounts = accounts.map((one) => (one.includes("/") ? one : `default/${one}`));
     const grant = { host, serviceAccounts, ttlSeconds: 600, address };
     const made = await this.ask<{ token: string }>("POST", "/v1/tokens", grant);
     const token = parseJoinToken(made.body.token);

@@ -35,6 +35,10 @@ export const link = (href: string, ...children: readonly Child[]): HTMLAnchorEle
 /** Shows `href` at once. `replace` adds no entry to the history: use it while the user types. */
 export function go(href: string, how: "push" | "replace" = "push"): void {
   if (href === (location.hash || "#/")) return;
-  history[how === "push" ? "pushState" : "replaceState"](null, "", href);
+  try {
+    history[how === "push" ? "pushState" : "replaceState"](null, "", href);
+  } catch {
+    location.replace(href); // Safari limits the rate of these calls.
+  }
   dispatchEvent(new HashChangeEvent("hashchange"));
 }

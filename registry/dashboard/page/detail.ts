@@ -1,6 +1,7 @@
 // The side panel of one node: its figures, who calls it and whom it calls, and of a service also endpoints, versions, policies and
 // the last changes, as the server's store has them.
 import type { EdgeView, GraphView, NodeView, ServiceView } from "../../../agent/api/edges.ts";
+import { addressOf, addressWith, link } from "./address.ts";
 import { h, setAttribute, setText } from "./dom.ts";
 import {
   agoText,
@@ -52,6 +53,7 @@ export class Detail {
         this.#state,
         this.#close,
       ),
+      h("p", { class: "actions" }, ...linksOf(node)),
       this.#figures,
       this.#calls,
       this.#stored,
@@ -156,6 +158,13 @@ export class Detail {
           ),
     );
   }
+}
+
+function linksOf({ id }: NodeView): HTMLElement[] {
+  const unfiltered = { open: undefined, filter: undefined, show: undefined };
+  const focus = link(addressWith({ ...unfiltered, focus: id }), "Focus");
+  const [, service] = /^service\/(.*)/.exec(id) ?? [];
+  return service ? [focus, link(addressOf("traffic", { service }), "Last day")] : [focus];
 }
 
 const KINDS: Readonly<Record<NodeView["kind"], string>> = {

@@ -52,9 +52,14 @@ export class KeyedChildren<T, E extends Element> {
 
   show(items: readonly T[], keyOf: (item: T) => string): void {
     const now = new Map<string, { readonly element: E; update(item: T): void }>();
+    const focused = document.activeElement as HTMLElement | null;
+    const hadFocus = this.#parent.contains(focused);
+    const keys = new Set(items.map(keyOf));
+    for (const [key, row] of this.#known) if (!keys.has(key)) row.element.remove();
     let before: Element | null = null;
     for (const item of items) {
       const key = keyOf(item);
+      if (now.has(key)) continue;
       const row = this.#known.get(key) ?? this.#make(item);
       row.update(item);
       now.set(key, row);
@@ -63,7 +68,11 @@ export class KeyedChildren<T, E extends Element> {
       if (place !== row.element) this.#parent.insertBefore(row.element, place);
       before = row.element;
     }
-    for (const [key, row] of this.#known) if (now.get(key) !== row) row.element.remove();
+    // A moved row loses the focus. The focus of a removed row goes to the first control of the list.
+    if (hadFocus && document.activeElement !== focused) {
+      const first = this.#parent.querySelector<HTMLElement>("a, button");
+      (focused?.isConnected ? focused : first)?.focus({ preventScroll: true });
+    }
     this.#known = now;
   }
 }

@@ -61,6 +61,12 @@ export const HEALTH_WORDS: Readonly<Record<Health, string>> = {
   idle: "no traffic",
 };
 
+/** For sorting: the worst is first. */
+export const TROUBLE = { failing: 0, degraded: 1, ok: 2, idle: 3 } as const;
+
+export const counted = (count: number, noun: string): string =>
+  `${count} ${noun}${count === 1 ? "" : "s"}`;
+
 export const LOCK_WORDS: Readonly<Record<EdgeView["mtls"], string>> = {
   all: "mutual TLS",
   some: "partly plaintext",
@@ -78,6 +84,10 @@ export function agoText(atMs: number, nowMs: number): string {
 
 export const shortened = (text: string, charsMax: number): string =>
   text.length <= charsMax ? text : `${text.slice(0, charsMax - 1)}…`;
+
+/** Keeps the end too, because names of one team often differ only there. */
+export const shortenedName = (name: string, charsMax: number): string =>
+  name.length <= charsMax ? name : `${name.slice(0, charsMax - 7)}…${name.slice(-6)}`;
 
 export const nameOf = ({ kind, name }: NodeView): string =>
   kind === "host" ? `host ${name}` : name;

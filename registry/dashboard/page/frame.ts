@@ -1,12 +1,13 @@
 // The frame around every view: the mesh's state in one sentence, the navigation, and the router that opens the view of the address.
 import type { GraphView, LiveView } from "../../../agent/api/edges.ts";
-import { addressOf, currentAddress, link } from "./address.ts";
-import { h, setAttribute, setText } from "./dom.ts";
+import { addressOf, addressWith, currentAddress, link } from "./address.ts";
+import { h, setAttribute, setText, svg } from "./dom.ts";
 import { nameOf } from "./format.ts";
-import { windowOf } from "./graph-view.ts";
+import { windowOf } from "./graph-tools.ts";
 import { VIEWS } from "./navigation.ts";
+import { Search } from "./search.ts";
 import { Live, logOut, type Session } from "./server.ts";
-import { nothing, type View, type ViewKind } from "./view.ts";
+import { type Found, nothing, type View, type ViewKind } from "./view.ts";
 
 const UNKNOWN_VIEW: ViewKind = {
   path: "unknown",
@@ -19,21 +20,25 @@ export class Frame {
   readonly element: HTMLElement;
   readonly #live: Live;
   readonly #over = new AbortController();
-  readonly #sentence = h("p", { class: "sentence", role: "status" });
+  readonly #sentence = h("p", { class: "sentence" });
+  /** Speaks only when the mesh's health changes, not with every count in the sentence. */
+  readonly #spoken = h("p", { class: "unseen", role: "status" });
   readonly #pulse = h("span", { class: "pulse" });
   readonly #hosts = h("span", { class: "hosts" });
+  readonly #version = h("span", { class: "version" });
   readonly #links = new Map(VIEWS.map((kind) => [kind, link(addressOf(kind.path), kind.title)]));
   readonly #heading = h("h1", { tabindex: -1 });
   readonly #main = h("main");
   #open: { kind: ViewKind; view: View; closing: AbortController } | undefined;
   #last: LiveView | undefined;
+  #isPaused = false;
   #alarm: string | undefined;
 
   constructor(session: Session, onOver: (reason?: string) => void) {
     const { signal } = this.#over;
     this.#live = new Live(session, windowOf(currentAddress().params), {
       onView: (view) => this.#show(view),
-      onLost: () => this.#lost(),
+      onLost: (isBlocked) => this.#lost(isBlocked),
       onLoggedOut: () => {
         this.#close();
         onOver("Your session is over: log in again.");
@@ -45,6 +50,7 @@ export class Frame {
     const header = h("header", {}, skip, this.#bar(session, onOver), navigation);
     this.element = h("div", { class: "mesh" }, header, this.#main);
     addEventListener("hashchange", () => this.route(), { signal });
+    document.addEventListener("visibilitychange", () => this.#showLive(), { signal });
   }
 
   /** Shows the current address. */
@@ -72,7 +78,34 @@ export class Frame {
     if (before !== undefined) this.#heading.focus({ preventScroll: true });
     this.#showTitle();
     view.showParams?.(params);
-    if (this.#last !== undefined) view.showLive?.(this.#last);
+    this.#showLive();
+  }
+
+  /** A hidden tab updates only its title. */
+  #showLive(): void {
+    if (this.#last !== undefined && !document.hidden) this.#open?.view.showLive?.(this.#last);
+  }
+
+  #known(): Found[] {
+    const isOnGraph = currentAddress().path === "";
+    const nodes = (this.#last?.graph.nodes ?? []).map(({ id, name, kind, namespace }) => ({
+      name,
+      kind: namespace === "" ? `${kind} in the graph` : `${kind} in ${namespace}`,
+      also: id,
+      href: isOnGraph ? addressWith({ node: id, edge: undefined }) : addressOf("", { node: id }),
+    }));
+    const views = VIEWS.map(({ title, path }) => ({
+      name: title,
+      kind: "view",
+      href: addressOf(path),
+    }));
+    return [...nodes, ...views];
+  }
+
+  #say(text: string, health: string): void {
+    if (this.#sentence.getAttribute("data-health") !== health) setText(this.#spoken, text);
+    setText(this.#sentence, text);
+    setAttribute(this.#sentence, "data-health", health);
   }
 
   #close(): void {
@@ -89,31 +122,63 @@ export class Frame {
       const over = (): void => onOver();
       logOut(session).then(over, over);
     });
+    const search = new Search(
+      {
+        known: () => this.#known(),
+        load: async () => (await Promise.all(VIEWS.map(async (one) => one.find?.() ?? []))).flat(),
+        onText: (text) => this.#open?.view.showSearch?.(text),
+      },
+      this.#over.signal,
+    );
     const icon = h("img", { src: "/dashboard/icon.svg", alt: "", width: 28, height: 28 });
     return h(
       "div",
       { class: "bar" },
       h("a", { class: "brand", href: addressOf("") }, icon, "Ironmesh"),
       this.#sentence,
+      this.#spoken,
       h("span", { class: "grow" }),
-      h("span", { class: "liveness" }, this.#pulse, this.#hosts),
+      search.element,
+      h(
+        "span",
+        { class: "liveness" },
+        this.#pulse,
+        h("span", {}, this.#hosts, this.#version),
+        this.#pause(),
+      ),
       h("span", { class: "who" }, session.operator),
       out,
     );
   }
 
+  /** Holds the figures of the view still. The sentence in the bar stays live. */
+  #pause(): HTMLElement {
+    const bars = svg("path", { d: "M1 0h3v10H1zM6 0h3v10H6z" });
+    const name = "Pause updates";
+    const button = h(
+      "button",
+      { type: "button", class: "pause", title: name, "aria-label": name, "aria-pressed": "false" },
+      svg("svg", { width: 10, height: 10, "aria-hidden": "true" }, bars),
+    );
+    button.addEventListener("click", () => {
+      this.#isPaused = !this.#isPaused;
+      button.ariaPressed = `${this.#isPaused}`;
+    });
+    return button;
+  }
+
   #show(view: LiveView): void {
     const { graph, mesh } = view;
-    this.#last = view;
+    if (!this.#isPaused || this.#last === undefined) this.#last = view;
     this.element.classList.remove("stale");
-    setText(this.#hosts, `${mesh.connected}/${mesh.hosts} hosts, version ${mesh.version}`);
+    setText(this.#hosts, `${mesh.connected}/${mesh.hosts} hosts`);
+    setText(this.#version, `, version ${mesh.version}`);
     setAttribute(this.#pulse, "data-health", mesh.connected < mesh.hosts ? "degraded" : "ok");
     const { text, health } = sentenceOf(graph);
-    setText(this.#sentence, text);
-    setAttribute(this.#sentence, "data-health", health);
+    this.#say(text, health);
     this.#alarm = health === "failing" ? `✕ ${text}` : undefined;
     this.#showTitle();
-    this.#open?.view.showLive?.(view);
+    if (!this.#isPaused) this.#showLive();
   }
 
   /** The graph's tab names the failure. Other views keep their name, so the history stays readable. */
@@ -123,10 +188,11 @@ export class Frame {
     document.title = path === "" ? (this.#alarm ?? plain) : plain;
   }
 
-  #lost(): void {
+  #lost(isBlocked: boolean): void {
     this.element.classList.add("stale");
-    setText(this.#sentence, "The server does not answer; shown is what it said last");
-    setAttribute(this.#sentence, "data-health", "degraded");
+    const blocked = "No live updates: a proxy drops WebSockets, or too many pages are open";
+    const away = "The server does not answer; shown is what it said last";
+    this.#say(isBlocked ? blocked : away, "degraded");
     setAttribute(this.#pulse, "data-health", "failing");
   }
 }

@@ -1,114 +1,130 @@
-// The graph and its side panel. Parameters of the address: `node` or `edge` (the selection), `window` (seconds), `q` (search).
-import type { GraphView, LiveView, NodeView } from "../../../agent/api/edges.ts";
-import { addressWith, go } from "./address.ts";
+// The graph and its side panel. Parameters of the address: `node` or `edge` (the selection), `window`, and those of a Scope.
+import type { EdgeView, GraphView, LiveView, NodeView } from "../../../agent/api/edges.ts";
+import { addressWith, go, link } from "./address.ts";
 import { Detail } from "./detail.ts";
 import { h } from "./dom.ts";
 import { EdgeDetail } from "./edge-detail.ts";
 import { GraphDrawing } from "./graph.ts";
+import { GROUP, type Scope, type Scoped, scoped } from "./graph-scope.ts";
+import { GraphTools, scopeOf } from "./graph-tools.ts";
 import { Overview } from "./overview.ts";
 import { service } from "./server.ts";
 import type { View, ViewKind } from "./view.ts";
 
 export const GRAPH: ViewKind = { path: "", title: "Graph", open: (closed) => new Graph(closed) };
 
-const WINDOWS: readonly (readonly [seconds: number, name: string])[] = [
-  [60, "Last minute"],
-  [300, "Last 5 minutes"],
-  [900, "Last 15 minutes"],
-  [3_600, "Last hour"],
-];
 /** What is stored of a chosen service is asked for again this often. */
 const STORED_AGAIN_MS = 10_000;
+const NO_SELECTION = { node: undefined, edge: undefined };
 
-/** The window of the live figures, in seconds. */
-export const windowOf = (params: URLSearchParams): number =>
-  WINDOWS.find(([seconds]) => `${seconds}` === params.get("window"))?.[0] ?? 60;
+const openGroup = (id: string): void =>
+  go(addressWith({ ...NO_SELECTION, open: id.slice(GROUP.length) }));
 
-const choose = (node: NodeView | undefined): void =>
-  go(addressWith({ node: node?.id, edge: undefined }));
+function choose(node: NodeView | undefined): void {
+  if (node?.id.startsWith(GROUP)) openGroup(node.id);
+  else go(addressWith({ ...NO_SELECTION, node: node?.id }));
+}
+
+function chooseEdge({ id, source, destination }: EdgeView): void {
+  if (id.startsWith(GROUP)) openGroup(destination.startsWith(GROUP) ? destination : source);
+  else go(addressWith({ ...NO_SELECTION, edge: id }));
+}
 
 class Graph implements View {
   readonly element: HTMLElement;
-  readonly #drawing = new GraphDrawing({ onSelect: choose });
+  readonly #tools = new GraphTools();
+  readonly #drawing = new GraphDrawing({ onSelect: choose, onSelectEdge: chooseEdge });
   readonly #overview = new Overview({ onSelect: choose });
   readonly #side = h("aside", { class: "side", "aria-label": "Details" }, this.#overview.element);
   readonly #empty = h("div", { class: "empty", hidden: true });
-  readonly #search = h("input", { type: "search", "aria-label": "Find a service" });
-  readonly #window = h(
-    "select",
-    { "aria-label": "Time window" },
-    ...WINDOWS.map(([seconds, name]) => h("option", { value: seconds }, name)),
-  );
   #params = new URLSearchParams();
+  #live: LiveView | undefined;
+  #scoped: Scoped | undefined;
+  #scopeText = "";
+  /** The id of the selection, and whether the graph has it. */
+  #selected = "";
   #detail: Detail | EdgeDetail | undefined;
-  #graph: GraphView | undefined;
+  /** Gets the focus back when the panel closes. */
+  #opener: Element | null = null;
   #storedAtMs = 0;
 
   constructor(signal: AbortSignal) {
-    const tools = h("div", { class: "tools" }, this.#search, this.#window);
-    const stage = h("section", { class: "stage" }, this.#drawing.element, this.#empty, tools);
+    const canvas = h("div", { class: "canvas" }, this.#drawing.element, this.#empty);
+    const stage = h("section", { class: "stage" }, this.#tools.element, canvas);
     this.element = h("div", { class: "graph-view" }, stage, this.#side);
-    this.#search.placeholder = "Find a service";
-    this.#search.addEventListener("input", () =>
-      go(addressWith({ q: this.#search.value }), "replace"),
-    );
-    this.#window.addEventListener("change", () => go(addressWith({ window: this.#window.value })));
     addEventListener("keydown", ({ key }) => key === "Escape" && choose(undefined), { signal });
   }
 
   showParams(params: URLSearchParams): void {
     this.#params = params;
-    this.#window.value = `${windowOf(params)}`;
-    this.#search.value = params.get("q") ?? "";
-    this.#drawing.search(this.#search.value);
-    this.#showSelection();
+    this.#tools.showParams(params);
+    if (this.#live !== undefined) this.showLive(this.#live);
   }
 
-  showLive(view: LiveView): void {
-    const { graph } = view;
-    this.#graph = graph;
-    this.#drawing.show(graph);
-    this.#overview.show(view);
-    this.#showSelection();
+  showSearch(text: string): void {
+    this.#drawing.search(text);
+  }
+
+  showLive(live: LiveView): void {
+    this.#live = live;
+    const { graph } = live;
+    const node = graph.nodes.find(({ id }) => id === this.#params.get("node"));
+    const edge = node ? undefined : graph.edges.find(({ id }) => id === this.#params.get("edge"));
+    const { scope, part } = this.#scope(graph, node, edge);
+    const scopeText = JSON.stringify(scope);
+    this.#tools.show(graph, scope, part);
+    this.#drawing.show(part.drawn, part.groups, scopeText !== this.#scopeText);
+    [this.#scoped, this.#scopeText] = [part, scopeText];
+    this.#overview.show(live, part.edges);
+    this.#showSelection(graph, node, edge);
     this.#detail?.show(graph);
     if (Date.now() - this.#storedAtMs > STORED_AGAIN_MS) this.#loadStored();
-    this.#showEmpty(graph);
+    this.#showEmpty(graph, part);
   }
 
-  #showEmpty({ nodes, edges }: GraphView): void {
-    const isEmpty = edges.length === 0;
-    this.#empty.hidden = !isEmpty;
-    if (!isEmpty) return;
-    const [title, next] =
-      nodes.length === 0
-        ? ["No service is declared yet", "meshctl apply -f workloads.yaml"]
-        : ["No traffic was reported yet", "meshctl status"];
-    this.#empty.replaceChildren(
-      h("h2", {}, title),
-      h(
-        "p",
-        {},
-        nodes.length === 0
-          ? "Declare a Workload, and what it serves shows up here:"
-          : "Agents tell every five seconds of what goes through them. Are they connected?",
-      ),
-      h("code", {}, next),
-    );
+  /** The address's scope. If that hides the selection, the graph focuses on the selection instead. */
+  #scope(graph: GraphView, node?: NodeView, edge?: EdgeView): { scope: Scope; part: Scoped } {
+    const before = this.#scoped?.drawn;
+    const asked = scopeOf(this.#params);
+    const part = scoped(graph, asked, before);
+    const wanted = (node ?? edge)?.id;
+    const { nodes, edges } = part.drawn;
+    if (wanted === undefined || [...nodes, ...edges].some(({ id }) => id === wanted))
+      return { scope: asked, part };
+    const scope = { focus: edge?.destination ?? wanted, group: asked.group };
+    return { scope, part: scoped(graph, scope, before) };
   }
 
-  #showSelection(): void {
-    const graph = this.#graph;
-    const node = graph?.nodes.find(({ id }) => id === this.#params.get("node"));
-    const edge = graph?.edges.find(({ id }) => id === this.#params.get("edge"));
-    if (graph === undefined || (node ?? edge)?.id === this.#detail?.id) return;
-    this.#drawing.select(node?.id);
+  #showEmpty(graph: GraphView, { drawn, groups }: Scoped): void {
+    this.#empty.hidden = drawn.edges.length + groups.size > 0;
+    const [title, text, command] = emptyTexts(graph, drawn);
+    if (this.#empty.hidden || this.#empty.firstChild?.textContent === title) return;
+    const next = command === undefined ? [] : [h("code", {}, command)];
+    this.#empty.replaceChildren(h("h2", {}, title), h("p", {}, text), ...next);
+  }
+
+  #showSelection(graph: GraphView, node?: NodeView, edge?: EdgeView): void {
+    const asked = this.#params.get("node") ?? this.#params.get("edge");
+    const selected = asked === null ? "" : `${asked} ${(node ?? edge) !== undefined}`;
+    if (selected === this.#selected) return;
+    if (this.#selected === "") this.#opener = document.activeElement;
+    this.#selected = selected;
+    const hadFocus = this.#side.contains(document.activeElement);
+    this.#drawing.select((node ?? edge)?.id);
     const events = { onClose: () => choose(undefined), onSelect: choose };
     this.#detail = node ? new Detail(node, events) : edge && new EdgeDetail(edge, graph, events);
-    this.#detail?.show(graph);
-    this.#side.replaceChildren((this.#detail ?? this.#overview).element);
+    const missing = asked === null ? undefined : missingPanel(asked);
+    this.#side.replaceChildren(this.#detail?.element ?? missing ?? this.#overview.element);
     this.#side.scrollTop = 0;
-    this.#detail?.focus();
-    this.#loadStored();
+    this.#storedAtMs = 0;
+    if (this.#detail !== undefined) this.#detail.focus();
+    else if (hadFocus) this.#returnFocus();
+  }
+
+  #returnFocus(): void {
+    const opener = this.#opener as HTMLElement | null;
+    if (this.element.contains(opener)) opener?.focus();
+    else this.#drawing.focus();
   }
 
   #loadStored(): void {
@@ -121,3 +137,31 @@ class Graph implements View {
     );
   }
 }
+
+function emptyTexts(graph: GraphView, drawn: GraphView): [string, string, string?] {
+  if (graph.nodes.length === 0)
+    return [
+      "No service is declared yet",
+      "Declare a Workload, and what it serves shows up here:",
+      "meshctl apply -f workloads.yaml",
+    ];
+  if (graph.edges.length === 0)
+    return [
+      "No traffic was reported yet",
+      "Agents report their traffic every five seconds. Are they connected?",
+      "meshctl status",
+    ];
+  return drawn.nodes.length === 0
+    ? ["Nothing found", "No edge and no service matches these filters."]
+    : ["No traffic here", "This server has no calls of these services from the last hour."];
+}
+
+const missingPanel = (id: string): HTMLElement =>
+  h(
+    "div",
+    { class: "detail missing" },
+    h("h2", {}, "Not in the graph"),
+    h("p", { class: "mono" }, id),
+    h("p", {}, "It was deleted, or this server has no calls of it from the last hour."),
+    link(addressWith(NO_SELECTION), "Back to the overview"),
+  );

@@ -2,21 +2,37 @@
 // drawn larger.
 import { layout as arrange, Graph } from "@dagrejs/dagre";
 import type { GraphView, NodeView } from "../../../agent/api/edges.ts";
+import { nameOf } from "./format.ts";
+import { GROUP } from "./graph-scope.ts";
 
 export const NODE = { width: 190, height: 64 } as const;
 export const PILL = { width: 170, height: 24 } as const;
 /** Above this, labels of edges that are well are hidden until asked for, and get no room of their own. */
 export const LABELLED_EDGES_MAX = 40;
 const MARGIN = 24;
+/** Below this zoom the figures on cards and labels are too small to read. */
+const LABELLED_ZOOM_MIN = 0.55;
+export const NAME_CHARS_MAX = 20;
+/** A narrower stage is a phone's. */
+export const NARROW_WIDTH = 600;
 
 export interface Point {
   readonly x: number;
   readonly y: number;
 }
 
+interface Size {
+  readonly width: number;
+  readonly height: number;
+}
+
 export interface Layout {
   readonly width: number;
   readonly height: number;
+  readonly rankdir: "LR" | "TB";
+  /** Cards hold only a name, and labels have no room of their own. */
+  readonly isCrowded: boolean;
+  readonly card: Size;
   /** Centres. */
   readonly nodes: ReadonlyMap<string, Point>;
   readonly edges: ReadonlyMap<string, { readonly points: readonly Point[]; readonly label: Point }>;
@@ -30,31 +46,43 @@ export const shapeOf = ({ nodes, edges }: GraphView): string =>
 
 /** Of both directions the one that fits the stage better; a crowd is laid out once and by the quicker ranking (half a second for a
  *  hundred services, of which a browser shows nothing else meanwhile). */
-export function layoutOf(graph: GraphView, stage: { width: number; height: number }): Layout {
+export function layoutOf(graph: GraphView, stage: Size): Layout {
   const zoomOf = ({ width, height }: Layout): number =>
     Math.min(stage.width / width, stage.height / height);
-  if (graph.edges.length > LABELLED_EDGES_MAX) return layoutTowards("LR", graph);
-  const [across, down] = [layoutTowards("LR", graph), layoutTowards("TB", graph)];
-  return zoomOf(across) >= zoomOf(down) ? across : down;
+  const larger = (a: Layout, b: Layout): Layout => (zoomOf(a) >= zoomOf(b) ? a : b);
+  const crowdedAcross = () => layoutTowards("LR", graph, stage.width < NARROW_WIDTH ? 36 : 150);
+  if (graph.edges.length > LABELLED_EDGES_MAX) return crowdedAcross();
+  const labelled = larger(layoutTowards("LR", graph), layoutTowards("TB", graph));
+  if (!(zoomOf(labelled) < LABELLED_ZOOM_MIN)) return labelled;
+  return larger(crowdedAcross(), layoutTowards("TB", graph, 48));
 }
 
-/** The same services stand in the same places, whatever is busiest or broken now. */
-function layoutTowards(rankdir: "LR" | "TB", view: GraphView): Layout {
+/** The same services stand in the same places, whatever is busiest or broken now. `crowdedGap`: between the ranks of a crowded layout. */
+function layoutTowards(rankdir: Layout["rankdir"], view: GraphView, crowdedGap?: number): Layout {
   const nodes = [...view.nodes].sort(byId);
   const edges = [...view.edges].sort(byId);
   const touched = new Set(edges.flatMap(({ source, destination }) => [source, destination]));
-  const isCrowded = edges.length > LABELLED_EDGES_MAX;
+  // A group is drawn even if all its calls stay inside it.
+  for (const { id } of nodes) if (id.startsWith(GROUP)) touched.add(id);
+  const isCrowded = crowdedGap !== undefined;
+  const chars = Math.max(
+    0,
+    ...nodes.map((node) => (touched.has(node.id) ? nameOf(node).length : 0)),
+  );
+  const card = isCrowded
+    ? { width: 52 + 10.5 * Math.min(chars, NAME_CHARS_MAX), height: 36 }
+    : NODE;
   const graph = new Graph({ multigraph: true });
   graph.setGraph({
     rankdir,
-    ranker: isCrowded ? "longest-path" : "network-simplex",
-    nodesep: isCrowded ? 18 : 30,
+    ranker: edges.length > LABELLED_EDGES_MAX ? "longest-path" : "network-simplex",
+    nodesep: isCrowded ? 12 : 30,
     edgesep: isCrowded ? 8 : 22,
-    ranksep: isCrowded ? 150 : 40,
+    ranksep: crowdedGap ?? 40,
     marginx: MARGIN,
     marginy: MARGIN,
   });
-  for (const { id } of nodes) if (touched.has(id)) graph.setNode(id, { ...NODE });
+  for (const { id } of nodes) if (touched.has(id)) graph.setNode(id, { ...card });
   const label = isCrowded ? {} : { ...PILL, labelpos: "c" };
   for (const { id, source, destination } of edges) {
     graph.setEdge(source, destination, { ...label }, id);
@@ -64,6 +92,7 @@ function layoutTowards(rankdir: "LR" | "TB", view: GraphView): Layout {
   return {
     width,
     height,
+    ...{ rankdir, isCrowded, card },
     nodes: new Map(graph.nodes().map((id) => [id, pointOf(graph.node(id))])),
     edges: new Map(
       graph.edges().map((edge) => {

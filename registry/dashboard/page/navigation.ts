@@ -3,10 +3,12 @@ import { GRAPH } from "./graph-view.ts";
 import { PROPOSAL } from "./proposal.ts";
 import { RECORDINGS } from "./recordings.ts";
 import { REFUSED } from "./refused.ts";
+import { TRAFFIC } from "./traffic-view.ts";
 import type { ViewKind } from "./view.ts";
 
 export const VIEWS: readonly ViewKind[] = [
   GRAPH,
+  TRAFFIC,
   RECORDINGS,
   REFUSED,
   // The proposal stays last: it matters only while a mesh is being adopted.

@@ -1,9 +1,21 @@
 // The side panel as long as nothing is chosen: what is wrong, by name, and every edge in a table that tells all the drawing does.
 import type { EdgeView, GraphView, LiveView, NodeView } from "../../../agent/api/edges.ts";
+import { addressWith } from "./address.ts";
 import { h, KeyedChildren, setAttribute, setText } from "./dom.ts";
-import { HEALTH_WORDS, msText, nameOf, rateText, refusedText, successText } from "./format.ts";
+import {
+  HEALTH_WORDS,
+  msText,
+  nameOf,
+  rateText,
+  refusedText,
+  successText,
+  TROUBLE,
+} from "./format.ts";
 import { lockIcon } from "./lock.ts";
 import { Rollouts } from "./rollouts.ts";
+
+const TROUBLES_MAX = 10;
+const ROWS_MAX = 100;
 
 export interface OverviewEvents {
   onSelect(node: NodeView): void;
@@ -15,6 +27,7 @@ export class Overview {
   readonly #rows: KeyedChildren<EdgeView, HTMLElement>;
   readonly #calm = h("p", { class: "calm" });
   readonly #notes = h("p", { class: "notes" });
+  readonly #more = h("a", { class: "more" });
   readonly #table: HTMLElement;
   readonly #rollouts = new Rollouts();
   #nodes = new Map<string, NodeView>();
@@ -45,6 +58,7 @@ export class Overview {
       h("h2", {}, "What is wrong"),
       this.#calm,
       list,
+      this.#more,
       this.#rollouts.element,
       h("h2", {}, "Traffic"),
       this.#table,
@@ -52,11 +66,15 @@ export class Overview {
     );
   }
 
-  show({ graph, rollouts }: LiveView): void {
+  /** `edges`: those in the scope of the drawing, the worst and busiest first. Troubles are those of the whole mesh. */
+  show({ graph, rollouts }: LiveView, edges: readonly EdgeView[]): void {
     this.#rollouts.show(rollouts);
     this.#nodes = new Map(graph.nodes.map((node) => [node.id, node]));
     const troubled = graph.edges.filter(({ problem }) => problem !== undefined);
-    this.#troubles.show(troubled, ({ id }) => id);
+    this.#troubles.show(steady(troubled, TROUBLES_MAX), ({ id }) => id);
+    this.#more.hidden = troubled.length <= TROUBLES_MAX;
+    setText(this.#more, `Show all ${troubled.length} problems`);
+    setAttribute(this.#more, "href", addressWith({ show: "problems" }));
     this.#calm.hidden = troubled.length > 0;
     setText(
       this.#calm,
@@ -64,11 +82,18 @@ export class Overview {
         ? "No traffic was reported yet. Agents tell every five seconds of what goes through them."
         : "Nothing. Every edge with traffic is well.",
     );
-    this.#table.hidden = graph.edges.length === 0;
-    this.#rows.show(graph.edges, ({ id }) => id);
-    setText(this.#notes, notesOf(graph));
+    this.#table.hidden = edges.length === 0;
+    this.#rows.show(steady(edges, ROWS_MAX), ({ id }) => id);
+    const cut = `The table has the ${ROWS_MAX} worst and busiest of ${edges.length} edges. Filter to see others. `;
+    setText(this.#notes, `${edges.length > ROWS_MAX ? cut : ""}${notesOf(graph)}`);
   }
 }
+
+/** The first edges, ordered by health and name, so that rows do not swap with every change of a rate. */
+const steady = (edges: readonly EdgeView[], countMax: number): EdgeView[] =>
+  edges
+    .slice(0, countMax)
+    .sort((a, b) => TROUBLE[a.health] - TROUBLE[b.health] || (a.id < b.id ? -1 : 1));
 
 const COLUMNS = ["From", "To", "Rate", "Success", "Refused", "p95", "mTLS"];
 
@@ -102,12 +127,12 @@ function edgeRow(edge: EdgeView, name: NameOf, choose: Choose) {
     button.addEventListener("click", () => choose(id));
     return button;
   });
-  const [rate, success, refused, p95] = [h("td"), h("td"), h("td"), h("td")];
+  const [rate, success, refused, p95] = [h("a", { class: "link" }), h("td"), h("td"), h("td")];
   const icon = lockIcon();
   const cells = [
     h("td", {}, from),
     h("td", {}, to),
-    rate,
+    h("td", {}, rate),
     success,
     refused,
     p95,
@@ -120,6 +145,8 @@ function edgeRow(edge: EdgeView, name: NameOf, choose: Choose) {
     if (to !== undefined) setText(to, name(now.destination));
     const isIdle = now.health === "idle";
     setText(rate, isIdle ? "–" : rateText(now.figures));
+    setAttribute(rate, "href", addressWith({ edge: now.id }));
+    setAttribute(rate, "title", `Open the edge ${name(now.source)} → ${name(now.destination)}`);
     setText(success, successText(now.figures));
     setText(refused, refusedText(now.figures));
     setText(p95, msText(now.figures.p95Ms));

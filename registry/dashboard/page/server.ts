@@ -11,6 +11,7 @@ export interface Session {
 /** `undefined`: nobody is logged in. */
 export async function session(): Promise<Session | undefined> {
   const answer = await fetch("/dashboard/session");
+  if (answer.status >= 500) throw new Error(`the server answered ${answer.status}`);
   return answer.ok ? ((await answer.json()) as Session) : undefined;
 }
 
@@ -27,8 +28,10 @@ export async function get<T extends object>(
 }
 
 async function bodyOf<T extends object>(answer: Response): Promise<T | string> {
-  const body = (await answer.json()) as T & { readonly error?: { readonly message: string } };
-  return answer.ok ? body : (body.error?.message ?? `the server answered ${answer.status}`);
+  if (answer.ok) return (await answer.json()) as T;
+  // A reverse proxy answers its own errors in HTML.
+  const body = (await answer.json().catch(() => ({}))) as { error?: { message: string } };
+  return body.error?.message ?? `the server answered ${answer.status}`;
 }
 
 /** The answer, or the server's words when it refuses. */
@@ -48,9 +51,12 @@ export async function logOut({ csrf }: Session): Promise<void> {
   await fetch("/dashboard/logout", { method: "POST", headers: { "x-ironmesh-csrf": csrf } });
 }
 
+/** Undefined: no such service. Rejects on any other failure. */
 export async function service(host: string): Promise<ServiceView | undefined> {
   const answer = await fetch(`/dashboard/service?host=${encodeURIComponent(host)}`);
-  return answer.ok ? ((await answer.json()) as ServiceView) : undefined;
+  if (answer.status === 404) return undefined;
+  if (!answer.ok) throw new Error(`the server answered ${answer.status}`);
+  return (await answer.json()) as ServiceView;
 }
 
 /** Why calls of an edge are refused; the server's words if it cannot tell. */
@@ -59,14 +65,16 @@ export const explain = (edge: NonNullable<EdgeView["explain"]>): Promise<Explain
 
 export interface LiveEvents {
   onView(view: LiveView): void;
-  /** The server does not answer; it is asked again. */
-  onLost(): void;
+  /** The server does not answer; it is asked again. `isBlocked`: it answers requests, but the WebSocket fails. */
+  onLost(isBlocked: boolean): void;
   /** The session is over. */
   onLoggedOut(): void;
 }
 
 const RETRY_MIN_MS = 500;
 const RETRY_MAX_MS = 10_000;
+/** The server pushes every two seconds. A socket that is silent this long is dead, for example after a laptop slept. */
+const SILENCE_MAX_MS = 30_000;
 const LOGGED_OUT = 4401;
 
 export class Live {
@@ -102,20 +110,30 @@ export class Live {
     socket.addEventListener("open", () =>
       socket.send(JSON.stringify({ csrf: this.#csrf, window: this.#windowSeconds })),
     );
-    socket.addEventListener("message", ({ data }) => {
-      this.#retryMs = RETRY_MIN_MS;
-      this.#events.onView(JSON.parse(String(data)) as LiveView);
-    });
-    socket.addEventListener("close", ({ code }) => {
+    const ended = new AbortController();
+    const { signal } = ended;
+    const end = (code?: number): void => {
+      ended.abort();
+      clearTimeout(silence);
+      socket.close();
       if (this.#isClosed) return;
       if (code === LOGGED_OUT) this.#events.onLoggedOut();
-      else this.#again();
-    });
+      else this.#again(this.#retryMs > RETRY_MIN_MS);
+    };
+    let silence = setTimeout(end, SILENCE_MAX_MS);
+    const hear = ({ data }: MessageEvent): void => {
+      clearTimeout(silence);
+      silence = setTimeout(end, SILENCE_MAX_MS);
+      this.#retryMs = RETRY_MIN_MS;
+      this.#events.onView(JSON.parse(String(data)) as LiveView);
+    };
+    socket.addEventListener("message", hear, { signal });
+    socket.addEventListener("close", ({ code }) => end(code), { signal });
   }
 
   /** A refused upgrade does not tell its reason to scripts: ask whether the session still stands. */
-  #again(): void {
-    this.#events.onLost();
+  #again(isBlocked = false): void {
+    this.#events.onLost(isBlocked);
     setTimeout(() => {
       this.#retryMs = Math.min(RETRY_MAX_MS, this.#retryMs * 2);
       session().then(

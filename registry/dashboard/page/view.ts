@@ -13,6 +13,17 @@ export interface ViewKind {
   readonly about?: string;
   /** `closed` aborts when the user leaves the view or logs out. */
   open(closed: AbortSignal): View;
+  /** The things of this view that the search offers. Called when the search takes the focus; never rejects. */
+  find?(): Promise<readonly Found[]>;
+}
+
+export interface Found {
+  readonly name: string;
+  /** Shown beside the name: "service in shop". */
+  readonly kind: string;
+  /** Searched but not shown: addresses, for example. */
+  readonly also?: string;
+  readonly href: string;
 }
 
 export interface View {
@@ -22,6 +33,8 @@ export interface View {
   showParams?(params: URLSearchParams): void;
   /** Called with each push of the server, every two seconds. */
   showLive?(live: LiveView): void;
+  /** Called while the user types in the search. */
+  showSearch?(text: string): void;
 }
 
 export interface Source<T> {
@@ -34,6 +47,10 @@ export interface Source<T> {
   /** Called when the data or the address changed. Return the same elements (a Table's) to keep the focus. */
   show(data: T, params: URLSearchParams): readonly Child[];
 }
+
+/** Views do not refresh in a hidden tab, or while the user has paused the updates. */
+export const isResting = (): boolean =>
+  document.hidden || document.querySelector(".pause[aria-pressed=true]") !== null;
 
 const RETRY_MS = 5_000;
 
@@ -56,7 +73,7 @@ export function loadedView<T extends object>(
     clearTimeout(timer);
     const turn = ++loads;
     if (url === undefined || closed.aborted) return;
-    const answer = document.hidden && data ? data : await get<T>(url, closed);
+    const answer = isResting() && data ? data : await get<T>(url, closed);
     if (turn === loads && !closed.aborted) accept(answer);
   };
   const accept = (answer: T | string): void => {

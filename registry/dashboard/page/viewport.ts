@@ -53,6 +53,7 @@ export class Viewport {
   fit(): void {
     this.frame(0, 0, this.#width, this.#height);
     this.#isMoved = false;
+    this.#apply();
   }
 
   /** Brings this part of the drawing into the middle, as large as fits. */
@@ -64,6 +65,17 @@ export class Viewport {
     this.#y = clientHeight / 2 - (y + height / 2) * this.#zoom;
     this.#isMoved = true;
     this.#apply();
+  }
+
+  /** Moves the drawing so that this part of it is in the middle, unless it is visible. */
+  reveal(part: Element): void {
+    const [inner, outer] = [part.getBoundingClientRect(), this.root.getBoundingClientRect()];
+    const isAcross = inner.left >= outer.left && inner.right <= outer.right;
+    if (isAcross && inner.top >= outer.top && inner.bottom <= outer.bottom) return;
+    this.#moveBy(
+      (outer.left + outer.right - inner.left - inner.right) / 2,
+      (outer.top + outer.bottom - inner.top - inner.bottom) / 2,
+    );
   }
 
   key(event: KeyboardEvent): void {
@@ -95,7 +107,11 @@ export class Viewport {
   }
 
   #grab(event: PointerEvent): void {
-    if (event.button !== 0 || (event.target as Element).closest("[role=button]") !== null) return;
+    if (
+      event.button !== 0 ||
+      (event.target as Element).closest("[role=button], .label, .line") !== null
+    )
+      return;
     this.#dragged = { x: event.clientX, y: event.clientY, id: event.pointerId };
     this.root.setPointerCapture(event.pointerId);
   }
@@ -125,6 +141,8 @@ export class Viewport {
 
   #apply(): void {
     const place = `translate(${this.#x.toFixed(1)} ${this.#y.toFixed(1)}) scale(${this.#zoom.toFixed(4)})`;
+    // While everything is visible, a swipe scrolls the page.
+    this.root.classList.toggle("moved", this.#isMoved);
     setAttribute(this.content, "transform", place);
   }
 }

@@ -1,0 +1,26 @@
+// Time series of traffic, as the config server answers them to its page. Types only.
+
+export type SeriesRange = "hour" | "day";
+
+/** `failedRatio` is a share of the calls that were not refused, `refusedRatio` of all calls. */
+export type Measure =
+  | "requestsPerSecond"
+  | "connectionsPerSecond"
+  | "failedRatio"
+  | "refusedRatio"
+  | "p50Ms"
+  | "p95Ms"
+  | "p99Ms";
+
+/** GET /dashboard/series?range=hour|day&service=HOST. Without `service`: the whole mesh. */
+export interface SeriesView {
+  /** The start of the first step. The unfinished step is left out. */
+  readonly fromMs: number;
+  readonly stepMs: number;
+  /** The start of this server. Earlier steps are null. */
+  readonly sinceMs: number;
+  /** False: the server keeps no series for this service, because all places are taken. */
+  readonly isKept: boolean;
+  /** One value a step. Null: unknown, or a ratio or latency without calls. */
+  readonly values: { readonly [measure in Measure]: readonly (number | null)[] };
+}

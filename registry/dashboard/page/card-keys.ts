@@ -1,0 +1,23 @@
+// The keyboard among the graph's cards. Arrows along the calls go to the next rank, and the others stay in the rank.
+// So the arrows reach every card.
+import type { Layout, Point } from "./layout.ts";
+
+const DIRECTIONS = new Map<string, Point>([
+  ["ArrowLeft", { x: -1, y: 0 }],
+  ["ArrowRight", { x: 1, y: 0 }],
+  ["ArrowUp", { x: 0, y: -1 }],
+  ["ArrowDown", { x: 0, y: 1 }],
+]);
+
+/** The id of the card that `key` leads to. Undefined: it is no arrow, or no card lies that way. */
+export function cardTowards(key: string, from: string, layout: Layout): string | undefined {
+  const [way, start] = [DIRECTIONS.get(key), layout.nodes.get(from)];
+  if (way === undefined || start === undefined) return undefined;
+  const staysInRank = (way.x === 0) === (layout.rankdir === "LR");
+  const ahead = [...layout.nodes].flatMap(([id, { x, y }]) => {
+    const [dx, dy] = [x - start.x, y - start.y];
+    const [along, aside] = [dx * way.x + dy * way.y, Math.abs(dx * way.y + dy * way.x)];
+    return along < 1 || (staysInRank && aside >= 1) ? [] : { id, along, aside };
+  });
+  return ahead.sort((a, b) => a.along - b.along || a.aside - b.aside)[0]?.id;
+}

@@ -1,0 +1,174 @@
+// Traffic of the last hour and the last day, for the mesh and for each service, in memory of a fixed size (record 91).
+// Each step is computed from the edge history, so the series count the same calls as the graph.
+// There is no timer: a report or a question closes the steps that have ended.
+import { EDGE_REPORT_INTERVAL_MS } from "../../agent/api/edges.ts";
+import type { Measure, SeriesRange, SeriesView } from "../../agent/api/series.ts";
+import type { Clock } from "../../agent/base/clock.ts";
+import { figuresOf, isIdle } from "./edge-figures.ts";
+import { addTo, sumsByService } from "./edge-graph.ts";
+import type { EdgeHistory } from "./edge-history.ts";
+import { REPORT_OVER_MAX_MS } from "./edge-message.ts";
+import { FIELDS, MINUTE_MS } from "./edge-record.ts";
+import type { MeshFacts } from "./mesh-facts.ts";
+
+/** Services with a series, at SERIES_BYTES each: 20 MB at most. */
+export const SERIES_MAX = 2_048;
+const MEASURES: readonly Measure[] = [
+  "requestsPerSecond",
+  "connectionsPerSecond",
+  "failedRatio",
+  "refusedRatio",
+  "p50Ms",
+  "p95Ms",
+  "p99Ms",
+];
+/** Both rings lie in one array; `offset` counts steps. */
+const RINGS = {
+  hour: { stepMs: MINUTE_MS, steps: 60, offset: 0 },
+  day: { stepMs: 5 * MINUTE_MS, steps: 288, offset: 60 },
+} as const;
+const SLOTS = RINGS.hour.steps + RINGS.day.steps;
+export const SERIES_BYTES = SLOTS * MEASURES.length * Float32Array.BYTES_PER_ELEMENT;
+const DAY_MS = RINGS.day.steps * RINGS.day.stepMs;
+/** A step is final when no report can reach back into it. */
+const FINAL_AFTER_MS = REPORT_OVER_MAX_MS + EDGE_REPORT_INTERVAL_MS;
+/** A larger move of the wall clock against the monotonic clock leaves a gap. */
+const JUMP_MS = MINUTE_MS;
+
+interface Series {
+  readonly numbers: Float32Array;
+  busyAtMs: number;
+}
+
+export interface TrafficSeriesDeps {
+  readonly clock: Clock;
+  readonly edges: EdgeHistory;
+  facts(): MeshFacts;
+}
+
+export class TrafficSeries {
+  readonly #deps: TrafficSeriesDeps;
+  readonly #sinceMs: number;
+  readonly #mesh = newSeries();
+  readonly #services = new Map<string, Series>();
+  /** The step that each slot holds, so that yesterday's slot never passes for today's. */
+  readonly #stamps = new Float64Array(SLOTS).fill(-1);
+  /** The first step that is not final. */
+  readonly #next = { hour: 0, day: 0 };
+  #offsetMs = Number.NEGATIVE_INFINITY;
+  #fullAtMs = Number.NEGATIVE_INFINITY;
+  #heardAtMs = Number.NEGATIVE_INFINITY;
+
+  constructor(deps: TrafficSeriesDeps) {
+    this.#deps = deps;
+    this.#sinceMs = deps.clock.wallMs();
+    this.#catchUp();
+  }
+
+  /** Call before the history hears a report, because the history then overwrites its oldest minutes. */
+  beforeReport(): void {
+    this.#heardAtMs = this.#catchUp();
+  }
+
+  /** `service`: a canonical host, or undefined for the whole mesh. */
+  view(range: SeriesRange, service: string | undefined): SeriesView {
+    const { stepMs, steps } = RINGS[range];
+    const end = Math.floor((this.#catchUp() - EDGE_REPORT_INTERVAL_MS) / stepMs);
+    for (let step = this.#next[range]; step < end; step++) this.#write(range, step);
+    const series = service === undefined ? this.#mesh : this.#services.get(service);
+    const isKept = series !== undefined || this.#services.size < SERIES_MAX;
+    const { numbers } = series ?? newSeries();
+    const column = (measure: number) =>
+      Array.from({ length: steps }, (_, i) => {
+        const step = end - steps + i;
+        const slot = slotOf(range, step);
+        const value = numbers[slot * MEASURES.length + measure] as number;
+        const isKnown = isKept && this.#stamps[slot] === step && !Number.isNaN(value);
+        return isKnown ? Number(value.toPrecision(5)) : null;
+      });
+    const columns = MEASURES.map((name, i) => [name, column(i)]);
+    const values: SeriesView["values"] = Object.fromEntries(columns);
+    const fromMs = (end - steps) * stepMs;
+    return { fromMs, stepMs, sinceMs: this.#sinceMs, isKept, values };
+  }
+
+  /** Makes every step final that can be, and returns the wall clock. */
+  #catchUp(): number {
+    const nowMs = this.#deps.clock.wallMs();
+    const offsetMs = nowMs - this.#deps.clock.nowMs();
+    const hasJumped = Math.abs(offsetMs - this.#offsetMs) > JUMP_MS;
+    this.#offsetMs = offsetMs;
+    for (const range of RANGES) {
+      const { stepMs, steps } = RINGS[range];
+      // A step that the server saw only in part would look like a dip.
+      if (hasJumped) this.#next[range] = Math.ceil(nowMs / stepMs);
+      const end = Math.floor((nowMs - FINAL_AFTER_MS) / stepMs);
+      this.#next[range] = Math.max(this.#next[range], end - steps);
+      while (this.#next[range] < end) this.#write(range, this.#next[range]++);
+    }
+    return nowMs;
+  }
+
+  #write(range: SeriesRange, step: number): void {
+    const { stepMs } = RINGS[range];
+    const atMs = step * stepMs;
+    const [firstSlot, endSlot] = [atMs / MINUTE_MS, (atMs + stepMs) / MINUTE_MS];
+    const sums =
+      atMs > this.#heardAtMs
+        ? new Map<string, Float64Array>()
+        : sumsByService(this.#deps.edges, { slotMs: MINUTE_MS, firstSlot, endSlot });
+    const slot = slotOf(range, step);
+    const at = slot * MEASURES.length;
+    this.#stamps[slot] = step;
+    const facts = this.#deps.facts();
+    for (const [host, { numbers, busyAtMs }] of this.#services) {
+      numbers.set(IDLE, at);
+      const isWanted = this.#services.size < SERIES_MAX || facts.services.has(host);
+      if (!isWanted || busyAtMs < atMs - DAY_MS) this.#services.delete(host);
+    }
+    const total = new Float64Array(FIELDS);
+    for (const [host, sum] of sums) {
+      if (isIdle(sum)) continue;
+      addTo(total, sum);
+      const series = this.#services.get(host) ?? this.#admit(host, facts);
+      if (series === undefined) continue;
+      series.busyAtMs = Math.max(series.busyAtMs, atMs);
+      series.numbers.set(measuresOf(sum, stepMs), at);
+    }
+    this.#mesh.numbers.set(measuresOf(total, stepMs), at);
+  }
+
+  /** Only declared services get a place, so a host cannot fill the places with invented names. */
+  #admit(host: string, facts: MeshFacts): Series | undefined {
+    if (!facts.services.has(host)) return undefined;
+    const nowMs = this.#deps.clock.nowMs();
+    if (this.#services.size >= SERIES_MAX) {
+      this.#fullAtMs = nowMs;
+      return undefined;
+    }
+    const series = newSeries();
+    // This service may have been turned away, so its past is unknown rather than idle.
+    if (nowMs - this.#fullAtMs < DAY_MS) series.numbers.fill(Number.NaN);
+    this.#services.set(host, series);
+    return series;
+  }
+}
+
+const RANGES = ["hour", "day"] as const;
+/** In the order of MEASURES. */
+const IDLE = [0, 0, ...Array<number>(MEASURES.length - 2).fill(Number.NaN)];
+
+const slotOf = (range: SeriesRange, step: number): number =>
+  RINGS[range].offset + (step % RINGS[range].steps);
+
+function newSeries(): Series {
+  const numbers = new Float32Array(SLOTS * MEASURES.length);
+  for (let at = 0; at < numbers.length; at += MEASURES.length) numbers.set(IDLE, at);
+  return { numbers, busyAtMs: 0 };
+}
+
+function measuresOf(sum: Float64Array, stepMs: number): number[] {
+  const figures = figuresOf(sum, stepMs / 1_000);
+  const all = { ...figures, failedRatio: 1 - (figures.successRatio ?? Number.NaN) };
+  return MEASURES.map((name) => all[name] ?? Number.NaN);
+}

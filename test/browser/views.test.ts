@@ -1,0 +1,283 @@
+// Every view of the navigation in a real browser: light and dark, wide and on a phone, with 5 and with 300 services.
+// Also addresses, search, keyboard, charts and the scope of the graph. Full tier, as dashboard.test.ts.
+// IRONMESH_SCREENSHOTS=DIRECTORY saves a picture of each; docs/dashboard.md shows some of them.
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import axe from "axe-core";
+import type { Page } from "playwright-core";
+import { type Browser, openBrowser } from "../support/browser.ts";
+import { company, type Showcase, shop } from "../support/showcase.ts";
+
+const TIMEOUT_MS = 300_000;
+const SCREENS = { wide: { width: 1360, height: 800 }, phone: { width: 375, height: 740 } };
+
+let showcase: Showcase;
+let browser: Browser;
+let page: Page;
+const urlOf = (address: string): string => `${showcase.mesh.registry.url}/dashboard/${address}`;
+const address = (): string => decodeURIComponent(new URL(page.url()).hash);
+const cards = (): Promise<string[]> => page.locator(".cards .name").allTextContents();
+const focused = (): Promise<string | null> => page.locator(":focus").getAttribute("aria-label");
+
+async function logIn(): Promise<void> {
+  await page.fill("#token", showcase.mesh.operatorToken);
+  await page.click("button[type=submit]");
+  await page.waitForSelector(".sentence:not(:empty)");
+}
+
+function serve(start: () => Promise<Showcase>): void {
+  beforeAll(async () => {
+    showcase = await start();
+    browser = await openBrowser(showcase.mesh.registry, { viewport: SCREENS.wide });
+    page = browser.page;
+    await page.emulateMedia({ reducedMotion: "reduce" });
+    await page.goto(urlOf(""));
+    await logIn();
+  }, TIMEOUT_MS);
+  afterAll(async () => {
+    await browser.close();
+    await showcase.close();
+  }, TIMEOUT_MS);
+}
+
+/** The faults of the current view in its four looks: axe-core's violations, shown errors and sideways scrolling. */
+async function faultsOf(name: string): Promise<string[]> {
+  const faults: string[] = [];
+  const directory = process.env["IRONMESH_SCREENSHOTS"];
+  if (await page.evaluate("typeof axe === 'undefined'")) await page.evaluate(axe.source);
+  await page.locator("[aria-busy=true]").first().waitFor({ state: "detached" });
+  for (const [screen, colorScheme, isAudited] of [
+    ["phone", "light", false],
+    ["phone", "dark", true],
+    ["wide", "dark", false],
+    ["wide", "light", true],
+  ] as const) {
+    await page.setViewportSize(SCREENS[screen]);
+    await page.emulateMedia({ colorScheme });
+    const look = `${name}-${screen}-${colorScheme}`;
+    const found = await page.evaluate<string[]>(`(async () => {
+      await new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)));
+      const { violations = [] } = ${isAudited} && (await axe.run({ preload: false, resultTypes: ["violations"] }));
+      const wide = [...document.querySelectorAll("html, main, main > *")].filter(
+        (one) => one.clientWidth > 1 && one.scrollWidth > one.clientWidth + 1);
+      return [
+        ...violations.map(({ id, nodes }) => id + " " + nodes[0].html.slice(0, 200)),
+        ...wide.map((one) => "scrolls sideways: " + one.tagName + " " + one.className),
+        ...[...document.querySelectorAll(".error:not(:empty)")].map((one) => one.textContent),
+      ];
+    })()`);
+    faults.push(...found.map((fault) => `${look}: ${fault}`));
+    if (directory !== undefined) await page.screenshot({ path: `${directory}/${look}.png` });
+  }
+  return faults;
+}
+
+async function visitEveryView(size: number): Promise<void> {
+  const faults: string[] = [];
+  const titles = await page.locator("nav a").allInnerTexts();
+  expect(titles).toEqual(expect.arrayContaining(["Graph", "Traffic"]));
+  for (const title of titles.toReversed()) {
+    await page.click(`nav a:text-is("${title}")`);
+    await page.waitForSelector(`nav a[aria-current=page]:text-is("${title}")`);
+    expect(await page.locator("h1:focus").textContent()).toBe(title);
+    faults.push(...(await faultsOf(`${size}-${title.toLowerCase().replaceAll(" ", "-")}`)));
+  }
+  expect(faults).toEqual([]);
+  expect(browser.complaints.filter((text) => !text.includes("401 (Unauthorized)"))).toEqual([]);
+}
+
+describe("5 services", () => {
+  serve(shop);
+
+  test("every view is accessible and fits its screen", () => visitEveryView(5), TIMEOUT_MS);
+
+  test(
+    "an address survives a reload, Back and a login",
+    async () => {
+      await page.goto(urlOf("#/"));
+      await page.selectOption("[aria-label='Time window']", "300");
+      await page.click(".label[data-health=failing]");
+      const edge = address();
+      expect(edge).toBe(
+        "#/?window=300&edge=service/orders.default.mesh>service/payments.default.mesh>http",
+      );
+      await page.click(".detail h2 a:text-is('payments')");
+      await page.waitForSelector(".endpoints");
+      expect(await faultsOf("5-service")).toEqual([]);
+      await page.reload();
+      await page.waitForSelector(".detail h2:text-is('payments')");
+      await page.goBack();
+      await page.waitForSelector(".detail h2:has-text('orders → payments')");
+      await page.click("text=Log out");
+      await logIn();
+      expect(await page.innerText(".detail h2")).toBe("orders → payments");
+      expect(await page.inputValue("[aria-label='Time window']")).toBe("300");
+      expect(address()).toBe(edge);
+    },
+    TIMEOUT_MS,
+  );
+
+  test(
+    "a broken link gets an explanation or the default",
+    async () => {
+      await page.goto(urlOf("#/__proto__?%E0%A4%A"));
+      await page.waitForSelector("h1:text-is('No such view')");
+      await page.goto(urlOf("#/?window=NaN&hops=1e9&group=__proto__&node=%3Cb%3Egone"));
+      expect(await page.innerText(".missing .mono")).toBe("<b>gone");
+      expect(await cards()).toHaveLength(5);
+      await page.goto(urlOf("#/traffic?service=gone"));
+      await page.waitForSelector(".error:text('no such service')");
+    },
+    TIMEOUT_MS,
+  );
+
+  test(
+    "the search says that it found nothing, and opens a result with Enter",
+    async () => {
+      await page.goto(urlOf("#/proposal"));
+      await page.keyboard.press("/");
+      await page.keyboard.type("(.*");
+      expect(await page.innerText(".results [role=status]")).toBe("Nothing found");
+      await page.keyboard.press("Enter");
+      expect(address()).toBe("#/proposal");
+      await page.keyboard.press("Escape");
+      await page.keyboard.type(" CA");
+      const names = await page.locator("[role=option] strong").allInnerTexts();
+      expect(names.slice(0, 2)).toEqual(["cart", "catalog"]);
+      expect(await faultsOf("5-search")).toEqual([]);
+      await page.keyboard.press("ArrowDown");
+      await page.keyboard.press("Enter");
+      expect(await page.innerText(".detail h2")).toBe("catalog");
+    },
+    TIMEOUT_MS,
+  );
+
+  test(
+    "the graph is one tab stop, arrows reach every service, and Escape returns the focus",
+    async () => {
+      await page.goto(urlOf("#/"));
+      await page.focus("[aria-label='Time window']");
+      await page.keyboard.press("Tab");
+      const reached = new Set([await focused()]);
+      for (const from of reached)
+        for (const key of ["ArrowLeft", "ArrowRight", "ArrowUp", "ArrowDown"]) {
+          await page.focus(`.cards g[aria-label^="${from?.split(":")[0]}:"]`);
+          await page.keyboard.press(key);
+          reached.add((await focused())?.split(":")[0] ?? "");
+        }
+      expect([...reached]).toEqual(expect.arrayContaining(await cards()));
+      expect(await page.locator(".cards [tabindex='0']").count()).toBe(1);
+      await page.focus(".cards g[aria-label^='cart:']");
+      await page.keyboard.press("Enter");
+      expect(await focused()).toBe("Back to the overview");
+      await page.keyboard.press("Escape");
+      expect(await focused()).toStartWith("cart:");
+    },
+    TIMEOUT_MS,
+  );
+
+  test(
+    "the charts show the outage of hours ago, and a zoom has an address",
+    async () => {
+      await page.goto(urlOf("#/traffic?service=orders.default.mesh"));
+      const errors = page.locator(".chart", { hasText: "Errors" });
+      await errors.locator("canvas").waitFor();
+      expect(await errors.locator(".notes").innerText()).toMatch(/^Highest: failed 20(\.\d)? % at/);
+      expect(await page.innerText(".kept")).toContain("This server started at");
+      const { x = 0, y = 0, width = 0 } = (await errors.locator(".u-over").boundingBox()) ?? {};
+      await page.mouse.move(x + 0.1 * width, y + 20);
+      await page.mouse.down();
+      await page.mouse.move(x + 0.4 * width, y + 20, { steps: 3 });
+      await page.mouse.up();
+      expect(address()).toMatch(/&from=\d+&to=\d+$/);
+      await page.reload();
+      await errors.locator(".notes:text-is('None')").waitFor();
+      await page.click("summary");
+      expect(await page.locator("details tbody tr").count()).toBe(50);
+    },
+    TIMEOUT_MS,
+  );
+
+  test(
+    "a pause holds the figures, and a blocked WebSocket is named",
+    async () => {
+      await page.goto(urlOf("#/traffic"));
+      await page.click("[aria-label='Pause updates']");
+      await showcase.mesh.declare("shop-1", "late");
+      await page.waitForSelector(".version:text-is(', version 4')");
+      const late = page.locator("tbody a:text-is('late')");
+      expect(await late.count()).toBe(0);
+      await page.click("[aria-label='Pause updates']");
+      await late.waitFor();
+      await page.routeWebSocket(/live/, (socket) => socket.close());
+      await page.reload();
+      await page.waitForSelector(".sentence:text('a proxy drops WebSockets')");
+      await page.waitForSelector(".chart canvas");
+    },
+    TIMEOUT_MS,
+  );
+});
+
+describe("300 services", () => {
+  serve(company);
+
+  test("every view is accessible and fits its screen", () => visitEveryView(300), TIMEOUT_MS);
+
+  test(
+    "the graph starts grouped, and leads from the red group to the failing service",
+    async () => {
+      await page.goto(urlOf("#/"));
+      expect(await cards()).toHaveLength(12);
+      await page.click(".cards g[data-health=failing]");
+      expect(address()).toBe("#/?open=payments");
+      await page.click(".cards g[data-health=failing]");
+      expect(await page.innerText(".detail h2")).toBe("payments-ledger");
+      await page.goBack();
+      await page.waitForSelector(".overview");
+      expect(await faultsOf("300-group")).toEqual([]);
+    },
+    TIMEOUT_MS,
+  );
+
+  test(
+    "a filter says what it hides, and a focus follows the calls",
+    async () => {
+      await page.goto(urlOf("#/"));
+      await page.fill("[aria-label='Filter the graph']", "mail-ledger");
+      expect(await cards()).toEqual(["mail-config", "mail-ledger"]);
+      expect(await page.innerText(".scope")).toMatch(
+        /^2 of 300 services\.\s+1 failing edge hidden\./,
+      );
+      await page.fill("[aria-label='Filter the graph']", "nothing");
+      expect(await page.innerText(".empty h2")).toBe("Nothing found");
+      await page.click("text=Show the whole mesh");
+      await page.selectOption("[aria-label=Edges]", "problems");
+      expect(await cards()).toEqual(["payments-config", "payments-ledger"]);
+      await page.fill("[role=combobox]", "orders-api.orders.mesh");
+      await page.keyboard.press("Enter");
+      expect(await page.innerText(".scope")).toStartWith("Focus on orders-api. 6 of 300 services.");
+      await page.click(".actions a:text-is('Focus')");
+      await page.selectOption("[aria-label='Distance from the focus']", "2");
+      await page.reload();
+      await page.waitForSelector(".endpoints");
+      expect(await cards()).toContain("search-api");
+    },
+    TIMEOUT_MS,
+  );
+
+  test(
+    "a table sorts and filters by its address",
+    async () => {
+      await page.goto(urlOf("#/traffic"));
+      await page.click("th button:text-is('Success')");
+      await page.click("th button:text-is('Success')");
+      await page.fill("[aria-label='Filter services']", "ledger");
+      await page.reload();
+      const names = page.locator(".traffic > .table tbody th");
+      await names.first().waitFor();
+      expect(await names.count()).toBe(12);
+      expect(await names.first().innerText()).toBe("payments-ledger");
+      expect(await page.innerText("[aria-sort=ascending]")).toBe("Success");
+    },
+    TIMEOUT_MS,
+  );
+});
