@@ -7,6 +7,7 @@ import type { Log } from "../base/log.ts";
 import { ConntrackSocket } from "../os/conntrack-socket.ts";
 import { hostAddresses } from "../os/host-facts.ts";
 import { KernelRules } from "../os/kernel-rules.ts";
+import { NetfilterStandby } from "../os/netfilter-standby.ts";
 import { DnsLease } from "../os/redirect/lease.ts";
 import { hostRunner, loggedRunner } from "../os/redirect/runner.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
@@ -155,7 +156,7 @@ export class HostRedirect {
     if (!backend.ok) return; // told when the rules are applied
     this.#lease = new DnsLease(
       { backend: backend.value, resolvers: this.#resolvers },
-      { ...this.#deps, kernel: this.#kernel },
+      { ...this.#deps, kernel: this.#kernel, standby: new NetfilterStandby() },
     );
     this.#lease.takeOver();
   }

@@ -1,6 +1,6 @@
 // As NetfilterSocket, for the main thread. The kernel changes its tables for one program at a time, and one that loads a large set keeps the
 // others waiting for seconds. So a thread of libc's waits for its turn (aio(7)), and the caller for a moment only.
-import { mapArena, openLibrary } from "./ffi.ts";
+import { type Arena, mapArena, openLibrary } from "./ffi.ts";
 import { EAGAIN, EINPROGRESS, openLibc } from "./libc.ts";
 import { firstError, MEMORY_BYTES, openNetfilter } from "./netfilter.ts";
 
@@ -36,12 +36,11 @@ export class NetfilterAside {
   /** Returns 0, or the number of the first error (errno(3)). EAGAIN: these messages still wait for their turn, or were not sent because others do. */
   tell(messages: Uint8Array): number {
     this.#opened ??= open(this.#waitMs);
-    const { aio, fd, base, bytes, words, answers } = this.#opened;
+    const { aio, fd, base, hold, answers } = this.#opened;
     const isWaiting = (): boolean => aio.aio_error(base) === EINPROGRESS;
     if (this.#isBegun && isWaiting()) return EAGAIN;
     firstError(fd, base + ANSWERS_AT, answers); // to messages before, which came late
-    bytes.set(messages, MESSAGES_AT);
-    words[LENGTH_AT >> 2] = messages.length;
+    hold(messages);
     this.#isBegun = aio.aio_write(base) === 0;
     if (!this.#isBegun) return EAGAIN;
     aio.aio_suspend(base + LIST_AT, 1, base + TIMEOUT_AT);
@@ -49,32 +48,40 @@ export class NetfilterAside {
   }
 }
 
-const aioOf = (library: string) =>
-  openLibrary(library, {
+/** Opens functions that were in librt before glibc 2.34. `library` names the file that has them. */
+export function openRealTime<S extends Record<string, string>>(signatures: S) {
+  try {
+    return { library: "libc.so.6", calls: openLibrary("libc.so.6", signatures) };
+  } catch {
+    return { library: "librt.so.1", calls: openLibrary("librt.so.1", signatures) };
+  }
+}
+
+/** Makes the arena's first 168 bytes a struct aiocb that writes to `fd`. The returned function copies what it writes to offset `messagesAt`. */
+export function describeWrite({ base, bytes, words }: Arena, fd: number, messagesAt: number) {
+  words[0] = fd;
+  words[BUFFER_AT >> 2] = base + messagesAt;
+  words[NOTIFY_AT >> 2] = SIGEV_NONE;
+  return (messages: Uint8Array): void => {
+    bytes.set(messages, messagesAt);
+    words[LENGTH_AT >> 2] = messages.length;
+  };
+}
+
+function open(waitMs: number) {
+  const { calls: aio } = openRealTime({
     aio_init: "i32 at",
     aio_write: "i32 at",
     aio_error: "i32 at",
     aio_suspend: "i32 at i32 at",
   });
-
-function openAio(): ReturnType<typeof aioOf> {
-  try {
-    return aioOf("libc.so.6");
-  } catch {
-    return aioOf("librt.so.1"); // before glibc 2.34
-  }
-}
-
-function open(waitMs: number) {
-  const aio = openAio();
-  const { base, bytes, words } = mapArena(ANSWERS_AT + MEMORY_BYTES);
+  const arena = mapArena(ANSWERS_AT + MEMORY_BYTES);
+  const { base, words } = arena;
   const fd = openNetfilter(openLibc());
-  words[0] = fd;
-  words[BUFFER_AT >> 2] = base + MESSAGES_AT;
-  words[NOTIFY_AT >> 2] = SIGEV_NONE;
+  const hold = describeWrite(arena, fd, MESSAGES_AT);
   words[IDLE_AT >> 2] = IDLE_SECONDS;
   words[LIST_AT >> 2] = base;
   words[(TIMEOUT_AT >> 2) + 2] = waitMs * 1e6;
   aio.aio_init(base + OPTIONS_AT);
-  return { aio, fd, base, bytes, words, answers: words.subarray(ANSWERS_AT >> 2) };
+  return { aio, fd, base, hold, answers: words.subarray(ANSWERS_AT >> 2) };
 }

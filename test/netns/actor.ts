@@ -27,6 +27,7 @@ import {
   SOL_SOCKET,
 } from "../../agent/os/libc.ts";
 import { Loop } from "../../agent/os/loop.ts";
+import { NetfilterStandby } from "../../agent/os/netfilter-standby.ts";
 import { RawAnswers } from "../../agent/os/raw-answers.ts";
 import { remindConntrack } from "../../agent/os/redirect/forgotten.ts";
 import { DnsLease } from "../../agent/os/redirect/lease.ts";
@@ -492,7 +493,7 @@ async function capture({ backend, resolvers, vip4, vip6 }: Order): Promise<unkno
   };
   new DnsLease(
     { backend: backend as "nft", resolvers: resolvers as string[] },
-    { kernel: { tell }, timers: own.wheel, log: SILENT_LOG },
+    { kernel: { tell }, standby: new NetfilterStandby(), timers: own.wheel, log: SILENT_LOG },
   ).start();
   return "capturing";
 }
@@ -621,6 +622,9 @@ const acts: Record<string, (order: Order) => Promise<unknown> | unknown> = {
   resolver,
   capture,
   longestPause,
+  /** Blocks the only JavaScript thread. */
+  stall: ({ forMs }) =>
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, forMs as number),
   countRoutes: () => new RouteSocket().count(),
   isLocal: async ({ address }) => isLocalAddress(await ourLoop(), address as string),
 };

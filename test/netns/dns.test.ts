@@ -138,6 +138,14 @@ function suite(backend: Backend): void {
     expect(answers).toEqual(Array.from(answers, () => VIP4));
   });
 
+  test("names stay captured while the thread that renews the lease is blocked for longer than the lease", async () => {
+    const stalled = agent.ask<string>({ act: "stall", forMs: 2_300 });
+    await new Promise((resolve) => setTimeout(resolve, 2_000));
+    // The blocked thread answers afterwards. Without the capture, the resolver would answer at once.
+    expect(await ask({ server: PEER.ip, question: "reviews", withinMs: 3_000 })).toBe(VIP4);
+    expect(await stalled).toBe("timed-out");
+  });
+
   // ipsets have a lock of their own.
   if (backend.backend === "nft")
     test("traffic does not wait for a program that loads a large set into nftables", async () => {

@@ -10,6 +10,7 @@ function world(resolvers: readonly string[], refusal = 0) {
   const told: number[][] = [];
   const warned: unknown[] = [];
   const pending = new Set<() => void>();
+  const standby = { isArmed: false };
   const lease = new DnsLease(
     { backend: "nft", resolvers },
     {
@@ -18,6 +19,10 @@ function world(resolvers: readonly string[], refusal = 0) {
           told.push(typesIn(messages));
           return refusal;
         },
+      },
+      standby: {
+        arm: () => void Object.assign(standby, { isArmed: true }),
+        disarm: () => void Object.assign(standby, { isArmed: false }),
       },
       timers: {
         after(_ms, run) {
@@ -33,7 +38,7 @@ function world(resolvers: readonly string[], refusal = 0) {
     pending.clear();
     for (const run of due) run();
   };
-  return { lease, told, warned, pending, pass };
+  return { lease, told, warned, pending, pass, standby };
 }
 
 /** Without a batch's first and last message. */
@@ -98,4 +103,17 @@ test("a refusal is told once the rules should be there, and tried again", () => 
   pass();
   expect(told).toHaveLength(3);
   expect(warned).toEqual([{ error: "ENOENT" }]);
+});
+
+test("the standby renews only a lease that the main thread would renew", () => {
+  const { lease, standby } = world(["10.0.0.53"]);
+  const after = (step: () => void): boolean => {
+    step();
+    return standby.isArmed;
+  };
+  expect(after(() => lease.start())).toBe(true);
+  expect(after(() => lease.use([]))).toBe(false);
+  expect(after(() => lease.use(["10.0.0.54"]))).toBe(true);
+  expect(after(() => lease.release())).toBe(false);
+  expect(after(() => lease.renewNow())).toBe(false);
 });

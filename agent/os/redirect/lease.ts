@@ -1,22 +1,24 @@
-// DNS capture lives by a lease: each resolver's entry in the kernel's set lasts a second or two, and the main thread renews it while its loop
-// turns. Whatever ends the agent, a kill -9 too, ends the capture within that time. Nothing has to be cleaned up. Data threads must not renew it:
-// the kernel makes them wait while another program changes the firewall.
+// DNS capture depends on a lease: each resolver's entry in the kernel's set lasts a second or two, and the main thread renews it.
+// If that thread is late, a timer of libc's renews it. So the capture lasts while the process runs, and ends soon after a kill -9 or a SIGSTOP.
+// Data threads must not renew it: the kernel makes them wait while another program changes the firewall.
 import { SLACK_MS, type Timer, type Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import { addressBytes } from "../address.ts";
 import { errnoName } from "../libc.ts";
 import { CREATE, encode, half, message, REQUEST, text, transaction, word } from "../netfilter.ts";
+import type { NetfilterStandby } from "../netfilter-standby.ts";
 import { setName } from "./iptables.ts";
 import { NFT_TABLE, nftSet } from "./nft.ts";
 import type { RedirectPlan } from "./plan.ts";
 import type { Family } from "./rules.ts";
 
-/** How long after an agent's end, at most, names are asked of nobody else; and how soon before that it is renewed. ipsets know whole seconds
- *  only. */
+/** How long an entry lasts, and when the main thread renews it at the latest. ipsets accept only whole seconds. */
 const LIFETIMES = {
   iptables: { lifetimeMs: 1_000, renewAfterMs: 500 },
   nft: { lifetimeMs: 1_800, renewAfterMs: 1_000 },
 };
+/** The standby waits a little longer than the main thread, and then renews often: on a starved host its own threads are late too. */
+const STANDBY = { graceMs: 50, everyMs: 250 };
 const DNS_PORT = half(53);
 const TCP_AND_UDP = [Uint8Array.of(6), Uint8Array.of(17)];
 
@@ -40,6 +42,7 @@ export interface LeaseConfig {
 export interface LeaseDeps {
   /** Returns 0 or an errno: NetfilterSocket. */
   readonly kernel: { tell(messages: Uint8Array): number };
+  readonly standby: Pick<NetfilterStandby, "arm" | "disarm">;
   readonly timers: Timers;
   readonly log: Log;
 }
@@ -88,21 +91,28 @@ export class DnsLease {
   }
 
   #begin(): number {
-    this.#timer?.cancel();
+    this.#pause();
     if (this.#isOver || this.#add.length === 0) return 0;
     return this.#renew();
   }
 
   #renew(): number {
-    const afterMs = LIFETIMES[this.#backend].renewAfterMs - SLACK_MS;
-    this.#timer = this.#deps.timers.after(afterMs, () => this.#renew(), SLACK_MS);
-    return this.#deps.kernel.tell(this.#add);
+    const { timers, standby, kernel } = this.#deps;
+    const { renewAfterMs } = LIFETIMES[this.#backend];
+    this.#timer = timers.after(renewAfterMs - SLACK_MS, () => this.#renew(), SLACK_MS);
+    standby.arm(this.#add, renewAfterMs + STANDBY.graceMs, STANDBY.everyMs);
+    return kernel.tell(this.#add);
+  }
+
+  #pause(): void {
+    this.#timer?.cancel();
+    this.#deps.standby.disarm();
   }
 
   /** A successor renews it from now on, also where this agent's resolvers change while it drains. */
   release(): void {
     this.#isOver = true;
-    this.#timer?.cancel();
+    this.#pause();
   }
 
   /** Ends the capture at once instead of a second or two later. */
