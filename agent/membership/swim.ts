@@ -141,7 +141,8 @@ export class Swim {
 
   /** `isCalled` may have become true for some members. */
   callsChanged(): void {
-    for (const member of this.#unchecked) this.#check(member);
+    // A copy: a member that stays unchecked is added again, and iterating the set itself would never end.
+    for (const member of [...this.#unchecked]) this.#check(member);
   }
 
   /** What this member's end of heartbeats tells: one came, the first of that neighbour or the first again. */

@@ -91,12 +91,20 @@ if (isFull)
 
 test("in a large pool only callers check a death, a later caller checks it then, and all see the return", () => {
   const callers = new Set(["vm-1", "vm-2"]);
-  const pool = poolOf(260, { calls: ({ name }) => callers.has(name) });
+  let questions = 0;
+  const calls = ({ name }: { name: string }): boolean => {
+    if (++questions > 10_000) throw new Error("a member asks without end whom it calls");
+    return callers.has(name);
+  };
+  const pool = poolOf(260, { calls });
   const victim = pool.nodes[0] as SimulatedNode;
   expect(kill(pool, [victim], pool.nodes.slice(1, 3))).toBeLessThan(4_000);
   const late = pool.nodes.find(({ isUp, lowered }) => isUp && lowered.size === 0) as SimulatedNode;
   expect(late.views.find(({ name }) => name === victim.name)?.status).toBe("dead");
   expect(pool.nodes.filter(({ lowered }) => lowered.size > 0).length).toBeLessThan(80);
+  // Each version says so, also one that adds no call. That once made the agent loop until its memory ran out.
+  for (const node of pool.nodes) node.swim?.callsChanged();
+  expect(late.lowered.size).toBe(0);
   callers.add(late.name);
   late.swim?.callsChanged();
   expect(pool.msUntil(() => late.lowered.size === 1, 3_000)).toBeLessThan(3_000);
