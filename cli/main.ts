@@ -115,6 +115,8 @@ const [first, ...rest] = words;
 const isAnswered = ["--help", "-h", "--check-config"].some((word) => rest.includes(word));
 if (first === "agent" && !isAnswered) await startAgent(rest);
 else {
+  if (first === "server" && !isAnswered)
+    (await import("../agent/os/runtime-options.ts")).useServerRuntimeOptions();
   const { runCli } = await import("./run.ts");
   await end(await runCli(words, processTerminal(), PROGRAMS));
 }

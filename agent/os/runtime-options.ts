@@ -10,20 +10,17 @@ export const RUNTIME_OPTIONS: Readonly<Record<string, string>> = {
   MIMALLOC_PURGE_DELAY: "5000",
   MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "10000",
 };
+/** The top compiler took 38 % of a server's CPU during changes. With this threshold it compiles only code that stays hot (record 83). */
+const SERVER_OPTIONS = { BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "1000000" };
 /** The main thread runs most of its code once, or a few times a second: its functions are compiled after so many times the usual calls. */
 const MAIN_THREAD_SCALE = 10;
 /** Names of those that were set here. */
 const SET = "IRONMESH_RUNTIME_OPTIONS";
 
-/** Starts this process anew if it runs without them; the second time this only tells the main thread's compilers to wait. To be called before
- *  all else. */
+/** Restarts an agent that runs without its options. After the restart it tells the main thread's compilers to wait. Call it first. */
 export function useRuntimeOptions(): void {
   if (!isBun) return;
-  const { env } = process;
-  const set = env[SET];
-  if (set === undefined) restartWithMissing(env);
-  // Not for children: a successor may have another runtime.
-  else for (const name of [SET, ...set.split(" ")]) delete env[name];
+  use(RUNTIME_OPTIONS);
   const { unsafe } = (globalThis as unknown as { Bun: RuntimeCompilers }).Bun;
   unsafe.setJITPolicy(MAIN_THREAD_SCALE);
 }
@@ -32,9 +29,25 @@ interface RuntimeCompilers {
   readonly unsafe: { setJITPolicy(scale: number): void };
 }
 
+/** Restarts a server that runs without its options. Call it first. */
+export function useServerRuntimeOptions(): void {
+  if (isBun) use(SERVER_OPTIONS);
+}
+
+function use(options: Readonly<Record<string, string>>): void {
+  const { env } = process;
+  const set = env[SET];
+  if (set === undefined) restartWithMissing(options, env);
+  // Not for children: a successor may have another runtime.
+  else for (const name of [SET, ...set.split(" ")]) delete env[name];
+}
+
 /** Returns only if none is missing, or if it cannot be done. */
-function restartWithMissing(env: NodeJS.ProcessEnv): void {
-  const missing = Object.entries(RUNTIME_OPTIONS).filter(([name]) => env[name] === undefined);
+function restartWithMissing(
+  options: Readonly<Record<string, string>>,
+  env: NodeJS.ProcessEnv,
+): void {
+  const missing = Object.entries(options).filter(([name]) => env[name] === undefined);
   if (missing.length === 0) return;
   const names = missing.map(([name]) => name).join(" ");
   restartWithVariables({ ...Object.fromEntries(missing), [SET]: names });

@@ -23,6 +23,9 @@ export interface Programs {
 const AGENT = { uid: UID.agent, capabilities: ["net_admin", "net_raw", "net_bind_service"] };
 const JOIN_RETRIES_MAX = 3;
 const READY_MAX_MS = 60_000;
+/** Read before the benchmark raises its own priority, which children would inherit. */
+const USUAL_NICE = getPriority();
+const withNice = (change: number) => ["nice", "-n", `${USUAL_NICE + change - getPriority()}`];
 
 export class RealHost {
   readonly name: string;
@@ -39,7 +42,7 @@ export class RealHost {
     this.#stateDir = `${programs.directory}/${name}`;
     mkdirSync(this.#stateDir, { mode: 0o700 });
     chownSync(this.#stateDir, UID.agent, UID.agent);
-    const [file = "", ...words] = enter(this.#namespace, { uid: UID.backend });
+    const [file = "", ...words] = [...withNice(0), ...enter(this.#namespace, { uid: UID.backend })];
     const app = [programs.runtime, programs.app, name, `${BACKEND.http}`, `${gapMs}`];
     const env = { PATH: process.env["PATH"] };
     this.#app = spawn(file, [...words, ...app], {
@@ -52,7 +55,7 @@ export class RealHost {
   /** Joins, and starts the agent. Resolves when the agent says that it is ready. */
   async start(token: string): Promise<void> {
     // A start needs a second of CPU. With the share of one among 60 agents that would take a minute.
-    const meshctl = ["nice", "-n", "-10", ...enter(this.#namespace, AGENT), this.#programs.meshctl];
+    const meshctl = [...withNice(-10), ...enter(this.#namespace, AGENT), this.#programs.meshctl];
     const state = ["--state-dir", this.#stateDir];
     const join = [...meshctl, "join", "-", "--no-check", "--name", this.name, ...state];
     const options = { input: token, timeoutMs: 120_000 };
@@ -66,7 +69,7 @@ export class RealHost {
     const { pid } = spawn(file, [...words, ...more], { cwd: "/", stdio: ["ignore", log, log] });
     const isReady = async () => (await this.#ask(ADMIN_PATHS.ready))?.ok || setTimeout(200, false);
     await eventually(`${this.name} is ready`, isReady, READY_MAX_MS);
-    await run(["renice", `${getPriority()}`, "-p", ...readdirSync(`/proc/${pid}/task`)]);
+    await run(["renice", `${USUAL_NICE}`, "-p", ...readdirSync(`/proc/${pid}/task`)]);
   }
 
   /** A probe must find the first app ready before any call can succeed. */

@@ -2,7 +2,7 @@
 // Every host serves `web`, and calls `web` and `pool` in rounds. The endpoints of `pool` have no agents, and keep changing.
 import { mkdtempSync } from "node:fs";
 import { createServer } from "node:http";
-import { getPriority, setPriority } from "node:os";
+import { setPriority } from "node:os";
 import { setTimeout } from "node:timers/promises";
 import { parseJoinToken } from "../../../agent/api/join-token.ts";
 import type { ApplyResponse } from "../../../agent/api/operator-api.ts";
@@ -49,7 +49,8 @@ export async function traffic(
     "0.0.0.0",
   );
   const declared = await declare(contender, hasProbe);
-  const { servers, stop } = await withPriority(() => startConsulServers(contender, declared));
+  raisePriority();
+  const { servers, stop } = await startConsulServers(contender, declared);
   const [first, ...survivors] = servers;
   const token = await tokenForAll(first, servers.length);
   const hosts: RealHost[] = [];
@@ -80,15 +81,13 @@ export async function traffic(
   return figures;
 }
 
-/** Real servers have machines of their own. Here each would otherwise get the CPU share of one agent. Children inherit the priority. */
-async function withPriority<T>(start: () => Promise<T>): Promise<T> {
-  const before = getPriority();
+/** Servers and operators have machines of their own. Here each would otherwise get the CPU share of one agent. The servers inherit the priority. */
+function raisePriority(): void {
   try {
-    setPriority(Math.max(-20, before - 10));
+    setPriority(-20);
   } catch (cause) {
     console.error(`bench:control: the servers get no priority over the agents: ${cause}`);
   }
-  return await start().finally(() => setPriority(before));
 }
 
 async function isCurrent(host: RealHost, version: number): Promise<boolean> {
