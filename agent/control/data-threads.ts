@@ -10,7 +10,7 @@ import { RetiredTables } from "../observe/retired-tables.ts";
 import { threadOf } from "../os/listener-names.ts";
 import type { KeptDescriptor } from "../os/notify.ts";
 import type { RedirectedCall, ToldCalls } from "../os/redirected-calls.ts";
-import { threadTimeMs } from "../os/thread-time.ts";
+import { threadActivity, threadTimeMs } from "../os/thread-time.ts";
 import type { ContainerNames } from "../policy/container-networks.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import type { ToldKeys } from "../policy/tokens/issuer-keys.ts";
@@ -41,6 +41,9 @@ const FIRST = 0;
 const END_WITHIN_MS = 2_000;
 const LETS_GO_WITHIN_MS = 500;
 const TELLS_WITHIN_MS = 1_000;
+
+/** Thread 0 does not exist, so a thread that has not started counts as blocked. */
+const activityOf = ({ tid }: Thread) => threadActivity(tid ?? 0);
 
 export class DataThreads {
   readonly #deps: DataThreadsDeps;
@@ -103,7 +106,7 @@ export class DataThreads {
       // A process that was frozen looks late: that is no threads' fault.
       const looks = Math.min(clock.nowMs() - fromMs, everyMs) / LOOK_EVERY_MS;
       for (const thread of this.#threads)
-        if (thread.pulse.hasStalled(looks)) this.#endStalled(thread);
+        if (thread.pulse.hasStalled(looks, () => activityOf(thread))) this.#endStalled(thread);
       this.#growth?.look();
       this.#lookSoon();
     };
@@ -114,8 +117,14 @@ export class DataThreads {
     if (thread.isEnding) return;
     thread.isEnding = true;
     thread.handle.end(`it stalled: no turn of its loop in ${(STILL_MAX * LOOK_EVERY_MS) / 1000} s`);
+    thread.pulse.countCpuFrom(activityOf(thread));
+    this.#awaitEnd(thread);
+  }
+
+  #awaitEnd(thread: Thread): void {
     this.#deps.timers.after(END_WITHIN_MS, () => {
       if (!this.#threads.includes(thread)) return;
+      if (thread.pulse.isStarved(activityOf(thread))) return this.#awaitEnd(thread);
       this.#deps.onUnable(
         new Error(
           "a data thread stalled and cannot be ended, so the agent ends: that is a bug, report it with this log",

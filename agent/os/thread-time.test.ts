@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { ownThreadId, threadTimeMs } from "./thread-time.ts";
+import { ownThreadId, threadActivity, threadTimeMs } from "./thread-time.ts";
 
 test("a thread's time grows while it works, and not while it sleeps", async () => {
   const tid = ownThreadId();
@@ -11,4 +11,12 @@ test("a thread's time grows while it works, and not while it sleeps", async () =
   await Bun.sleep(300);
   expect(threadTimeMs(tid) - before - worked).toBeLessThan(150);
   expect(threadTimeMs(2 ** 30)).toBe(0);
+});
+
+test("a working thread is runnable and uses CPU, and one that has ended is neither", () => {
+  const tid = ownThreadId();
+  const { ranMs } = threadActivity(tid);
+  while (threadActivity(tid).ranMs === ranMs);
+  expect(threadActivity(tid).isRunnable).toBe(true);
+  expect(threadActivity(2 ** 30)).toEqual({ ranMs: 0, isRunnable: false });
 });

@@ -13,9 +13,21 @@ const TICK_MS = 10;
 export function threadTimeMs(tid: number): number {
   const busyNs = scheduledNs(tid);
   if (busyNs > 0) return busyNs / NS_PER_MS;
-  // A kernel that does not count waits. Behind the name, which may hold anything: user and system time, in ticks (proc_pid_stat(5)).
-  const [user = 0, system = 0] = numbersIn(`/proc/self/task/${tid}/stat`).slice(11);
-  return (user + system) * TICK_MS;
+  return threadActivity(tid).ranMs; // a kernel that does not count waits
+}
+
+export interface ThreadActivity {
+  /** CPU time since its start, in steps of 10 ms. */
+  readonly ranMs: number;
+  /** It runs, or waits for a core. */
+  readonly isRunnable: boolean;
+}
+
+/** Of a thread of this process (proc_pid_stat(5)). A thread that has ended has no time and is not runnable. */
+export function threadActivity(tid: number): ThreadActivity {
+  const fields = fieldsAfterName(`/proc/self/task/${tid}/stat`);
+  const [user = 0, system = 0] = fields.slice(11).map(Number);
+  return { ranMs: (user + system) * TICK_MS, isRunnable: fields[0] === "R" };
 }
 
 /** The file of the thread that was read last stays open: an idle agent reads the same one every second. */
@@ -51,14 +63,14 @@ function closeKept(): void {
   kept = undefined;
 }
 
-function numbersIn(path: string): readonly number[] {
+/** The name may hold any character. */
+function fieldsAfterName(path: string): readonly string[] {
   try {
     const text = readFileSync(path, "latin1");
     return text
       .slice(text.lastIndexOf(")") + 1)
       .trim()
-      .split(" ")
-      .map(Number);
+      .split(" ");
   } catch {
     return [];
   }
