@@ -191,6 +191,19 @@ test("a silent server is noticed within 3 s, one that answers pings never", () =
   expect(world.dialled[0]?.isClosed).toBe(true);
 });
 
+test("after a stall the agent reads the waiting answer before it gives up its server", () => {
+  const { last } = world;
+  last.events.onOpen();
+  world.clock.pass(1_000); // a ping leaves
+  world.clock.stall(5_000);
+  last.events.onPong();
+  world.clock.pass(1_000);
+  expect(last.isClosed).toBe(false);
+  // A dead server is still noticed by an agent that is always late.
+  for (let i = 0; i < 3; i++) world.clock.stall(5_000);
+  expect(last.isClosed).toBe(true);
+});
+
 test("a server that accepts and says nothing is given up after the connect timeout", () => {
   world.clock.pass(CONNECT_TIMEOUT_MS);
   expect(world.last.isClosed).toBe(true);

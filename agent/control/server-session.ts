@@ -233,16 +233,19 @@ export class ServerSession {
     this.#keepAlive(attempt);
   }
 
-  #keepAlive(attempt: Attempt): void {
+  #keepAlive(attempt: Attempt, afterMs = PING_INTERVAL_MS): void {
     this.#timer?.cancel();
-    const dueMs = this.#deps.clock.nowMs() + PING_INTERVAL_MS;
+    const dueMs = this.#deps.clock.nowMs() + afterMs;
     const ping = (): void => {
       if (this.#attempt !== attempt) return;
       // Time in which this thread could not listen (it compiled) is not the server's silence.
-      attempt.heardAtMs += Math.max(0, this.#deps.clock.nowMs() - dueMs);
+      const lateMs = Math.max(0, this.#deps.clock.nowMs() - dueMs);
+      attempt.heardAtMs += lateMs;
       const silentMs = this.#deps.clock.nowMs() - attempt.heardAtMs;
       if (silentMs >= SILENCE_MAX_MS) {
-        this.#fail(attempt, `silent for ${Math.round(silentMs)} ms`);
+        // Timers run before sockets are read. After a stall, the answer may be waiting there.
+        if (lateMs > 0 && afterMs === PING_INTERVAL_MS) this.#keepAlive(attempt, SLACK_MS + 1);
+        else this.#fail(attempt, `silent for ${Math.round(silentMs)} ms`);
         return;
       }
       // A connection that lasted is worth a fresh back-off, even if nothing changed meanwhile.
@@ -251,7 +254,7 @@ export class ServerSession {
       attempt.connection?.ping();
       this.#keepAlive(attempt);
     };
-    this.#timer = this.#deps.timers.after(PING_INTERVAL_MS - SLACK_MS, ping, SLACK_MS);
+    this.#timer = this.#deps.timers.after(afterMs - SLACK_MS, ping, SLACK_MS);
   }
 
   #hear(attempt: Attempt, text: string): void {

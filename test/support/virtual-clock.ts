@@ -56,6 +56,12 @@ export class VirtualClock implements Clock, Timers {
     this.#runDue();
   }
 
+  /** Lets `ms` pass as for a blocked thread: what fell due runs only at the end. */
+  stall(ms: number): void {
+    this.#nowMs += ms;
+    this.#runDue();
+  }
+
   /** Lets time pass until the claim holds; throws when it does not within `limitMs`. */
   until(claim: () => boolean, limitMs = 60_000): void {
     const untilMs = this.#nowMs + limitMs;
