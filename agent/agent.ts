@@ -434,6 +434,10 @@ export class Agent {
         explain: (id) => this.#desk.explain(id),
         watch: (watch) => this.#watch(watch),
         upgrade: (order) => this.#builds.order(order),
+        ownReport: async () => {
+          const { ownReport } = await import("./control/own-report.ts");
+          return ownReport(this.#status(), this.#source().certificates());
+        },
         onKeys: (keys) => this.#useKeys(keys),
         onSnapshot: (snapshot) => this.#serve(snapshot),
       },

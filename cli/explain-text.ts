@@ -9,6 +9,7 @@ import type {
   PolicyChange,
   RuleTrace,
 } from "../agent/api/explain.ts";
+import { groupedResults } from "../agent/api/explain-parts.ts";
 import { clean, shortDuration, yamlText } from "./output.ts";
 
 type Paint = (text: string) => string;
@@ -25,7 +26,7 @@ export async function answerText(
   colours: ExplainColours,
 ): Promise<string> {
   const parts: string[] = [];
-  for (const alike of grouped(results)) {
+  for (const alike of groupedResults(results)) {
     const [first, ...others] = alike;
     if (first === undefined) continue;
     const also = others.map(({ explanation }) => explanation.asked.to.workload);
@@ -76,21 +77,6 @@ function recordText({ from, to, request }: DecisionAnswer["record"]): string {
 function whatText(request: AskedView["request"], serverName: string | undefined): string {
   if (request !== undefined) return `${request.method} ${request.path} (${request.host})`;
   return serverName === undefined ? "a connection" : `TLS for ${serverName}`;
-}
-
-type Result = ExplainAnswer["results"][number];
-
-/** Versions of a service mostly have the same policies: shown once. */
-function grouped(results: readonly Result[]): Result[][] {
-  const groups = new Map<string, Result[]>();
-  for (const result of results) {
-    const { verdict, reason, steps, admit } = result.explanation;
-    const key = JSON.stringify([verdict, reason, steps, admit]);
-    const group = groups.get(key);
-    if (group === undefined) groups.set(key, [result]);
-    else group.push(result);
-  }
-  return [...groups.values()];
 }
 
 export async function explanationText(

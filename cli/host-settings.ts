@@ -23,11 +23,5 @@ export function parseSeconds(option: string, text: string): number {
   return seconds;
 }
 
-export const labelsText = (labels: Labels = {}): string =>
-  Object.entries(labels)
-    .map((pair) => pair.join("="))
-    .sort()
-    .join(" ") || "-";
-
 export const removalText = (afterMs: number | undefined): string =>
   afterMs === undefined ? "never" : shortDuration(afterMs);

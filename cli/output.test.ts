@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import type { MeshStatus } from "../agent/api/operator-api.ts";
+import { lineDiff } from "../agent/base/line-diff.ts";
 import { CommandFailure } from "./failure.ts";
-import { lineDiff } from "./line-diff.ts";
 import { print, shortDuration, tableText } from "./output.ts";
 import { tellFailure } from "./run.ts";
 import { processTerminal } from "./terminal.ts";
@@ -73,6 +73,8 @@ test("a diff shows changed lines with their surroundings", () => {
     "  line 14",
     "...",
   ]);
+  const long = "same\n".repeat(3_000);
+  expect(lineDiff(`${long}a\n${long}`, `${long}b\n${long}`)).toHaveLength(10);
   expect(lineDiff("", "a\nb\n")).toEqual(["+ a", "+ b"]);
 });
 

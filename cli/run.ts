@@ -37,6 +37,7 @@ import { addStatus } from "./commands/status.ts";
 import { addLogs, addTap } from "./commands/tap.ts";
 import { addToken } from "./commands/token.ts";
 import { addTop } from "./commands/top.ts";
+import { addUndo } from "./commands/undo.ts";
 import { addUpgrade } from "./commands/upgrade.ts";
 import { addValidate } from "./commands/validate.ts";
 import { addVersion } from "./commands/version.ts";
@@ -63,6 +64,7 @@ const COMMANDS: readonly AddCommand[] = [
   addApply,
   addGet,
   addDelete,
+  addUndo,
   addDiff,
   addValidate,
   addStatus,

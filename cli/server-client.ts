@@ -128,13 +128,13 @@ export class ServerClient {
     return this.#call("POST", "/v1/login", {});
   }
 
-  apply(
-    documents: readonly ResourceDocument[],
-    { isDryRun = false, isForced = false } = {},
-  ): Promise<ApplyResponse> {
+  apply(documents: readonly ResourceDocument[], how: ApplyHow = {}): Promise<ApplyResponse> {
     const body: ApplyRequest = { documents };
-    const query = [...(isDryRun ? ["dryRun=1"] : []), ...(isForced ? ["force=1"] : [])].join("&");
-    return this.#call("POST", `/v1/apply${query && `?${query}`}`, body);
+    return this.#call("POST", `/v1/apply${applyQuery(how)}`, body);
+  }
+
+  undo(id: string, how: ApplyHow): Promise<ApplyResponse> {
+    return this.#call("POST", `/v1/changes/${encodeURIComponent(id)}/undo${applyQuery(how)}`, {});
   }
 
   validate(documents: readonly ResourceDocument[]): Promise<ValidateResponse> {
@@ -385,6 +385,16 @@ export class ServerClient {
       },
     );
   }
+}
+
+interface ApplyHow {
+  readonly isDryRun?: boolean | undefined;
+  readonly isForced?: boolean | undefined;
+}
+
+function applyQuery({ isDryRun, isForced }: ApplyHow): string {
+  const query = [...(isDryRun ? ["dryRun=1"] : []), ...(isForced ? ["force=1"] : [])].join("&");
+  return query && `?${query}`;
 }
 
 function readAnswer<T>({ status, body }: Answer, what: string): T {

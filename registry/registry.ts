@@ -24,10 +24,13 @@ import { EmbeddedCatalog } from "./catalog/embedded.ts";
 import { orderCertificate } from "./credentials/acme-order.ts";
 import { CertificateOrders } from "./credentials/certificate-orders.ts";
 import { SecretBook } from "./credentials/kept-secrets.ts";
+import { AgentReports } from "./dashboard/agent-reports.ts";
+import { ChangeIndex } from "./dashboard/change-index.ts";
 import { isLive, Live } from "./dashboard/live.ts";
 import { recorderRoutes } from "./dashboard/recorder-routes.ts";
 import { dashboardRoutes } from "./dashboard/routes.ts";
 import { OperatorSessions } from "./dashboard/sessions.ts";
+import { viewRoutes } from "./dashboard/view-routes.ts";
 import { createApp, READY_PATH, routesOf } from "./http/app.ts";
 import { keepTokenFile, makeLocalDoor } from "./http/first-operator.ts";
 import { graphNow } from "./http/graph.ts";
@@ -163,7 +166,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       outboundPolicy: config.outboundPolicy ?? "allow_any",
     };
     const catalog = new EmbeddedCatalog();
-    const mesh = new Mesh({ settings }, { store, catalog, hub, clock, timers, log });
+    const mesh = new Mesh({ settings }, { store, catalog, hub, clock, timers, log, vault });
     await mesh.open();
     rollouts = new RolloutKeeper({ hub, mesh, store, clock, timers, log });
     const steps = new StepKeeper({ hub, mesh, store, clock, timers, log });
@@ -266,6 +269,22 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         ...adoption,
       }),
     );
+    const reports = new AgentReports({ hub, clock, timers });
+    app.route(
+      "/",
+      viewRoutes({
+        ...{ store, mesh, hub, edges, issuer, secrets, vault, reports, clock },
+        changes: new ChangeIndex(store),
+        sessions: operators,
+        members: () => gossip?.members ?? [],
+        restless: (host) => addresses?.restless(host),
+        seenByOthers: async () => (await catalogLink?.seenByOthers()) ?? [],
+        serverCertificate: () => ({
+          name: names.urls(port)[0] ?? "",
+          notAfterMs: signer.notAfterMs,
+        }),
+      }),
+    );
     app.route(
       "/dashboard",
       recorderRoutes({ hub, mesh, recordings, limits, clock, sessions: operators }),
@@ -320,6 +339,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         renewal.cancel();
         live.close();
         recordings.stop();
+        reports.close();
         rollouts?.stop();
         steps.stop();
         addresses?.stop();
@@ -449,8 +469,11 @@ function followHosts(
 class ServerSigner implements ManifestSigner {
   #current: { readonly key: CryptoKey; readonly certificates: readonly string[] } | undefined;
 
-  async adopt({ keyPem, certificates }: ServerCredentials): Promise<void> {
+  notAfterMs = 0;
+
+  async adopt({ keyPem, certificates, notAfterMs }: ServerCredentials): Promise<void> {
     this.#current = { key: await openSigningKey(keyPem), certificates };
+    this.notAfterMs = notAfterMs;
   }
 
   async sign(payload: string) {

@@ -41,6 +41,7 @@ const ROUTES: { readonly [route: string]: "read" | "write" | "tap" | "admin" | "
   "POST /v1/watches": "tap",
   "POST /v1/watches/calls": "tap",
   "POST /v1/apply": "write",
+  "POST /v1/changes/:id/undo": "write",
   "DELETE /v1/resources/:apiVersion/:kind/:namespace/:name": "write",
   "POST /v1/rollouts/:namespace/:name": "write",
   "DELETE /v1/hosts/:name": "admin",

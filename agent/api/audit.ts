@@ -31,6 +31,9 @@ export const isWanted = (record: AuditRecord, { who, text, sinceMs }: AuditFilte
   record.what.includes(text ?? "") &&
   record.atMs >= (sinceMs ?? 0);
 
+/** POST /v1/changes/:id/undo, with the query and the answer of an apply. The id is `VERSION`, or `VERSION-CHECK` from the dashboard. */
+export const CHANGE_ID = /^([1-9]\d{0,14})(-[a-z0-9]{1,6})?$/;
+
 /** `EPOCH.VERSION` */
 export const AUDIT_CURSOR = /^(\d{1,15})\.(\d{1,15})$/;
 

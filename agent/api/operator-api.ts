@@ -22,7 +22,8 @@ export interface ApplyResponse {
 export interface AppliedResource {
   /** See refOf in resource.ts: `GROUP/KIND/NAMESPACE/NAME`. */
   readonly ref: string;
-  readonly change: "created" | "configured" | "unchanged";
+  /** Only an undo deletes. */
+  readonly change: "created" | "configured" | "unchanged" | "deleted";
 }
 
 /** POST /v1/validate: as apply, and compiled as agents would, but nothing is compared or stored. */

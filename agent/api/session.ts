@@ -7,6 +7,7 @@ import type { DecisionAnswer } from "./decisions.ts";
 import type { DeltaMessage, PacksMessage } from "./deltas.ts";
 import type { EdgeReport } from "./edges.ts";
 import type { GossipView, MemberChange } from "./gossip.ts";
+import type { ReportReply } from "./host-report.ts";
 import type { RolloutReport, RolloutStatus } from "./rollout-status.ts";
 import type { ServerList } from "./server-list.ts";
 import type { UpgradeOrder, UpgradeReply } from "./upgrades.ts";
@@ -207,6 +208,7 @@ export type AgentMessage =
   | EdgeReport
   /** Every second or so while a rollout has requests for both versions. */
   | RolloutReport
+  | ReportReply
   | UpgradeReply
   | WatchReply
   | DecisionReply;
@@ -239,6 +241,8 @@ export type ServerMessage =
       readonly isLast: boolean;
     }
   | ServerList
+  /** To agents that speak it; see host-report.ts. */
+  | { readonly type: "report"; readonly turn: number }
   /** To agents that speak it; see upgrades.ts. */
   | { readonly type: "upgrade"; readonly turn: number; readonly order: UpgradeOrder }
   /** To agents that speak it: a Watch of watches.ts or a Recall of recordings.ts, which the agent checks when it answers. */

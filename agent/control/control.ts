@@ -68,6 +68,7 @@ export interface ControlDeps {
   readonly explain?: ((id: string) => Promise<Result<DecisionAnswer, string>>) | undefined;
   /** Absent: this host takes no steps of `meshctl adopt`. */
   readonly redirect?: RedirectView | undefined;
+  readonly ownReport?: SessionDeps["ownReport"];
   readonly upgrade?: SessionDeps["upgrade"];
   readonly watch?: SessionDeps["watch"];
   /** All keys to be used from now on; the host's own identity first. */

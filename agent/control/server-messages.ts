@@ -49,6 +49,8 @@ export function parseServerMessage(text: string): Result<ServerMessage, string> 
     }
     case "decision":
       return parseQuestion(message);
+    case "report":
+      return parseReport(message["turn"]);
     case "upgrade": {
       const { turn } = message;
       const order = parseOrder(message["order"]);
@@ -70,6 +72,9 @@ export function parseServerMessage(text: string): Result<ServerMessage, string> 
 
 const isTurn = (turn: unknown): turn is number =>
   typeof turn === "number" && Number.isSafeInteger(turn) && turn >= 0;
+
+const parseReport = (turn: unknown): Result<ServerMessage, string> =>
+  isTurn(turn) ? ok({ type: "report", turn }) : err("a report without its turn");
 
 function parseOrder(value: unknown): UpgradeOrder | undefined {
   const { action, build, trialSeconds } = (value ?? {}) as { readonly [name: string]: unknown };

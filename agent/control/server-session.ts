@@ -11,6 +11,7 @@ import { type DecisionAnswer, SPEAKS_DECISIONS } from "../api/decisions.ts";
 import type { DeltaMessage } from "../api/deltas.ts";
 import type { EdgeReport } from "../api/edges.ts";
 import { type MemberChange, SPEAKS_GOSSIP, speaksMembers } from "../api/gossip.ts";
+import { type HostReport, SPEAKS_REPORTS } from "../api/host-report.ts";
 import type { RolloutReport } from "../api/rollout-status.ts";
 import { SPEAKS_SERVERS } from "../api/server-list.ts";
 import {
@@ -80,6 +81,8 @@ export interface SessionDeps {
   explain?: ((id: string) => Promise<Result<DecisionAnswer, string>>) | undefined;
   /** For `meshctl tap` and `meshctl logs`. Undefined: this agent cannot be watched. */
   watch?: ((watch: unknown) => Promise<Result<WatchAnswer, string>>) | undefined;
+  /** For the dashboard. Undefined: this agent gives no report about itself. */
+  ownReport?: (() => Promise<HostReport>) | undefined;
   /** Undefined: this agent accepts no upgrade orders. */
   upgrade?: ((order: UpgradeOrder) => Result<UpgradeReport, string>) | undefined;
   /** Undefined: this host keeps none, and says so. */
@@ -224,6 +227,7 @@ export class ServerSession {
       ...(pool === undefined ? [] : [SPEAKS_GOSSIP, speaksMembers(pool.tags)]),
       ...(explain === undefined ? [] : [SPEAKS_DECISIONS]),
       ...(credentials === undefined ? [] : [SPEAKS_CREDENTIALS]),
+      ...(this.#deps.ownReport === undefined ? [] : [SPEAKS_REPORTS]),
       ...(this.#deps.upgrade === undefined ? [] : [SPEAKS_UPGRADES]),
       ...(this.#deps.watch === undefined ? [] : [SPEAKS_WATCHES]),
       ...(this.#deps.choice === undefined ? [] : [SPEAKS_SERVERS]),
@@ -266,6 +270,10 @@ export class ServerSession {
       this.#fail(attempt, `the server sent nonsense: ${message.error}`);
       return;
     }
+    if (message.value.type === "report") {
+      void this.#reportOwn(attempt, message.value.turn);
+      return;
+    }
     if (message.value.type === "watch") {
       void this.#watch(attempt, message.value.turn, message.value.watch);
       return;
@@ -306,6 +314,18 @@ export class ServerSession {
   #changeMembers(attempt: Attempt, change: MemberChange): void {
     const applied = this.#deps.pool?.apply(change);
     if (applied?.ok === false) this.#fail(attempt, applied.error);
+  }
+
+  async #reportOwn(attempt: Attempt, turn: number): Promise<void> {
+    const answer = await this.#deps.ownReport?.().catch((cause: unknown) => {
+      this.#deps.log.error("a report failed: this is a bug", { cause: String(cause) });
+      return undefined;
+    });
+    this.#say(attempt, {
+      type: "report",
+      turn,
+      ...(answer ? { answer } : { error: "see its log" }),
+    });
   }
 
   #upgrade(attempt: Attempt, turn: number, order: UpgradeOrder): void {

@@ -1,9 +1,10 @@
+import type { Command } from "commander";
 import { parseDuration } from "../../agent/api/duration.ts";
 import type { ApplyResponse } from "../../agent/api/operator-api.ts";
 import { usage } from "../failure.ts";
 import { print } from "../output.ts";
 import { readValidFiles, tellProblems } from "../resource-files.ts";
-import { Refusal } from "../server-client.ts";
+import { Refusal, type ServerClient } from "../server-client.ts";
 import {
   type AddCommand,
   clientOf,
@@ -20,7 +21,8 @@ import { waitForAgents } from "../wait-for-agents.ts";
 
 const DEFAULT_WAIT_MS = 30_000;
 
-interface ApplyOptions extends FileOptions, OutputOptions, ServerOptions {
+type ApplyOptions = ChangeOptions & FileOptions;
+export interface ChangeOptions extends OutputOptions, ServerOptions {
   readonly dryRun?: true;
   readonly force?: true;
   /** True: with the default bound. */
@@ -34,6 +36,18 @@ export const addApply: AddCommand = (program, around) => {
     .description(
       "Creates or changes resources from files, all of them or none. What is wrong is told with file and line before anything is sent.",
     )
+    .action((options: ApplyOptions) => apply(around, options));
+  withServer(withOutput(withFiles(withChangeOptions(command))));
+  examples(
+    command,
+    "meshctl apply -f canary.yaml --wait",
+    "meshctl apply -f mesh/ --dry-run",
+    "cat policy.yaml | meshctl apply -f -",
+  );
+};
+
+export const withChangeOptions = (command: Command): Command =>
+  command
     .option(
       "--dry-run",
       "let the server check everything and tell what would change; store nothing",
@@ -46,16 +60,7 @@ export const addApply: AddCommand = (program, around) => {
       "--wait [duration]",
       "return when all connected agents run it (default bound: 30s)",
       parseWait,
-    )
-    .action((options: ApplyOptions) => apply(around, options));
-  withServer(withOutput(withFiles(command)));
-  examples(
-    command,
-    "meshctl apply -f canary.yaml --wait",
-    "meshctl apply -f mesh/ --dry-run",
-    "cat policy.yaml | meshctl apply -f -",
-  );
-};
+    );
 
 function parseWait(text: string): number {
   const parsed = parseDuration(text);
@@ -73,6 +78,17 @@ async function apply(around: Surroundings, options: ApplyOptions): Promise<void>
     throw error instanceof Refusal ? error.located(locate) : error;
   });
   await tellProblems(applied.warnings.map(locate), terminal);
+  await showApplied(around, client, applied, options);
+}
+
+/** Prints the results, and waits for the agents if `--wait` is given. */
+export async function showApplied(
+  { terminal }: Surroundings,
+  client: ServerClient,
+  applied: ApplyResponse,
+  options: ChangeOptions,
+): Promise<void> {
+  const isDryRun = options.dryRun === true;
   await print(terminal, options.output, applied, () => tableOf(applied, isDryRun));
   if (isDryRun || options.wait === undefined) return;
   const timeoutMs = options.wait === true ? DEFAULT_WAIT_MS : options.wait;

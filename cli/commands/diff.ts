@@ -1,7 +1,7 @@
 import { canonicalJson, refOf, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/session.ts";
+import { lineDiff } from "../../agent/base/line-diff.ts";
 import { EXIT_FAILED } from "../failure.ts";
-import { lineDiff } from "../line-diff.ts";
 import { colours, yamlText } from "../output.ts";
 import { readValidFiles } from "../resource-files.ts";
 import {

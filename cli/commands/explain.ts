@@ -1,6 +1,7 @@
 import { Option } from "commander";
 import { ADMIN_SOCKET } from "../../agent/api/admin.ts";
 import type { ExplainAnswer, ExplainQuestion } from "../../agent/api/explain.ts";
+import { claimFields, readClaim, readHeader } from "../../agent/api/explain-parts.ts";
 import { AdminClient } from "../admin-client.ts";
 import { answerText, decisionText } from "../explain-text.ts";
 import { CommandFailure, EXIT_FAILED, usage } from "../failure.ts";
@@ -157,23 +158,13 @@ function parsePort(text: string): number {
 }
 
 function addHeader(text: string, before: ExplainOptions["header"]): ExplainOptions["header"] {
-  const at = text.indexOf("=");
-  if (at < 1) throw usage(`--header ${JSON.stringify(text)}: write NAME=VALUE`);
-  return [...before, [text.slice(0, at), text.slice(at + 1)]];
+  const header = readHeader(text);
+  if (header === undefined) throw usage(`--header ${JSON.stringify(text)}: write NAME=VALUE`);
+  return [...before, header];
 }
 
 function addClaim(text: string, before: ExplainOptions["claim"]): ExplainOptions["claim"] {
-  const [, name = "", value = ""] = /^(\[.+\]|[^[\]=]+)=(.*)$/.exec(text) ?? [];
-  if (name === "") throw usage(`--claim ${JSON.stringify(text)}: write NAME=VALUE`);
-  return [...before, [name.startsWith("[") ? name : `[${name}]`, value]];
-}
-
-/** One that is repeated is a list. */
-function claimFields(claims: ExplainOptions["claim"]): ExplainOptions["header"] {
-  const names = [...new Set(claims.map(([name]) => name))];
-  return names.map((name) => {
-    const values = claims.filter(([one]) => one === name).map(([, value]) => value);
-    const value = values.length === 1 ? values[0] : values;
-    return [`request.auth.claims${name}`, JSON.stringify(value)] as const;
-  });
+  const claim = readClaim(text);
+  if (claim === undefined) throw usage(`--claim ${JSON.stringify(text)}: write NAME=VALUE`);
+  return [...before, claim];
 }

@@ -1,10 +1,10 @@
 import { KINDS, type Kind, kindOf, typeOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/session.ts";
+import { summaryOf } from "../../agent/api/summary.ts";
 import { CommandFailure, usage } from "../failure.ts";
 import { parseTarget } from "../kinds.ts";
 import { print, yamlText } from "../output.ts";
 import type { ResourceFilter } from "../server-client.ts";
-import { summaryOf } from "../summary.ts";
 import {
   type AddCommand,
   clientOf,

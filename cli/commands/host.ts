@@ -1,9 +1,10 @@
 import { ADMIN_SOCKET } from "../../agent/api/admin.ts";
 import { isHostName } from "../../agent/api/join-token.ts";
 import type { HostView } from "../../agent/api/operator-api.ts";
+import { labelsText } from "../../agent/api/summary.ts";
 import { AdminClient } from "../admin-client.ts";
 import { CommandFailure, usage } from "../failure.ts";
-import { addLabel, type Labels, labelsText, parseSeconds, removalText } from "../host-settings.ts";
+import { addLabel, type Labels, parseSeconds, removalText } from "../host-settings.ts";
 import { clean, print, shortDuration, type Table } from "../output.ts";
 import { whyNotServing } from "../service/standing.ts";
 import {

@@ -1,8 +1,8 @@
 import { DEFAULT_NAMESPACE } from "../../agent/api/resource.ts";
 import type { RolloutAction, RolloutView, VersionFigures } from "../../agent/api/rollout-status.ts";
+import { versionText } from "../../agent/api/summary.ts";
 import { CommandFailure } from "../failure.ts";
 import { print, shortDuration } from "../output.ts";
-import { versionText } from "../summary.ts";
 import {
   type AddCommand,
   clientOf,

@@ -1,6 +1,7 @@
 import type { TokenView } from "../../agent/api/operator-api.ts";
+import { labelsText } from "../../agent/api/summary.ts";
 import { usage } from "../failure.ts";
-import { labelsText, removalText } from "../host-settings.ts";
+import { removalText } from "../host-settings.ts";
 import { clean, print, shortDuration } from "../output.ts";
 import {
   type AddCommand,

@@ -63,10 +63,10 @@ export interface IssuerDeps {
 
 export class Issuer {
   readonly trustDomain: string;
+  readonly leafLifetimeMs: number;
   readonly #root: Authority;
   readonly #files: AuthorityFiles;
   readonly #nowMs: () => number;
-  readonly #leafLifetimeMs: number;
   readonly #onRequest: IssuerDeps["onRequest"];
   #intermediate: Authority;
 
@@ -82,7 +82,7 @@ export class Issuer {
     this.#files = deps.files;
     this.#nowMs = deps.nowMs;
     this.#onRequest = deps.onRequest;
-    this.#leafLifetimeMs = deps.leafLifetimeMs ?? LEAF_LIFETIME_MS;
+    this.leafLifetimeMs = deps.leafLifetimeMs ?? LEAF_LIFETIME_MS;
   }
 
   /** Opens the authority of the state directory, or makes it there. Throws when it belongs to another trust domain. */
@@ -224,7 +224,7 @@ export class Issuer {
       ips,
       nowMs: issuedAtMs,
       backdateMs: Math.min(BACKDATE_MS, issuedAtMs - beginMs),
-      lifetimeMs: this.#leafLifetimeMs,
+      lifetimeMs: this.leafLifetimeMs,
     });
     // The runtime's parser is many times faster than readCertificate().
     const notAfterMs = Date.parse(new X509Certificate(leaf).validTo);

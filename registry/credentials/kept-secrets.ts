@@ -1,5 +1,5 @@
 // Sealed secrets for gateways, as text and as operators see them: certificates, and orders for certificates by ACME.
-import { createHash } from "node:crypto";
+import { createHash, X509Certificate } from "node:crypto";
 import type { CredentialView } from "../../agent/api/credentials.ts";
 import { ENDS_SOON_MS } from "../../agent/api/credentials.ts";
 import type { MeshStatus } from "../../agent/api/operator-api.ts";
@@ -41,8 +41,15 @@ export interface Account {
 export const accountOf = ({ directory }: AcmeServer): string =>
   `account/${createHash("sha256").update(directory).digest("hex").slice(0, 32)}`;
 
+interface FirstAuthority {
+  readonly subject: string;
+  readonly notAfterMs: number;
+}
+
 export class SecretBook {
   readonly #vault: Vault;
+  /** By the start of the sealed text, which is a random nonce. */
+  #authorities = new Map<string, FirstAuthority | undefined>();
 
   constructor(vault: Vault) {
     this.#vault = vault;
@@ -97,6 +104,23 @@ export class SecretBook {
     });
   }
 
+  /** By the credential's name: the first to expire among the issuers in its chain and its authorities. Each credential is parsed once. */
+  firstAuthorities(
+    secrets: readonly SealedSecret[],
+  ): ReadonlyMap<string, FirstAuthority | undefined> {
+    const [known, found] = [this.#authorities, new Map<string, FirstAuthority | undefined>()];
+    this.#authorities = new Map();
+    for (const secret of secrets.filter(({ name }) => name.startsWith(secretOf("")))) {
+      const key = secret.sealed.slice(0, 16);
+      const first = known.has(key)
+        ? known.get(key)
+        : firstAuthority(this.read<Kept>([secret], secret.name));
+      this.#authorities.set(key, first);
+      found.set(secret.name.slice(secretOf("").length), first);
+    }
+    return found;
+  }
+
   /** Only those that some host needs: others harm nobody by ending. */
   endingSoon(
     state: Pick<MeshState, "resources" | "hosts" | "secrets">,
@@ -112,6 +136,21 @@ export class SecretBook {
       .sort((a, b) => a.notAfterMs - b.notAfterMs);
     return ending.length === 0 ? {} : { credentialsEnding: ending };
   }
+}
+
+function firstAuthority({
+  pair = "",
+  authorities = "",
+}: Partial<Kept> = {}): FirstAuthority | undefined {
+  const pemsIn = (text: string) =>
+    text.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? [];
+  return [...pemsIn(pair).slice(1), ...pemsIn(authorities)]
+    .map((pem) => new X509Certificate(pem))
+    .map(({ subject = "", validTo }) => ({
+      subject: subject.replaceAll("\n", ", "),
+      notAfterMs: Date.parse(validTo),
+    }))
+    .sort((a, b) => a.notAfterMs - b.notAfterMs)[0];
 }
 
 const viewOf = ({ server, failed }: Order): NonNullable<CredentialView["order"]> => ({

@@ -2,6 +2,7 @@
 import { Hono } from "hono";
 import { AUDIT_CURSOR, type AuditPage, isWanted } from "../../agent/api/audit.ts";
 import type { AuditResponse } from "../../agent/api/operator-api.ts";
+import { publicRecord } from "../store/audit-line.ts";
 import type { AuditSpan, Position, Store } from "../store/store.ts";
 import { refuse } from "./answers.ts";
 import type { OperatorEnv } from "./only-operators.ts";
@@ -22,7 +23,7 @@ export function auditRoutes({ store }: { readonly store: Store }) {
         return refuse(c, 400, "invalid_since", "sinceMs must be milliseconds since 1970");
       const all = await store.audit((who ?? text) === undefined ? limit : SEARCHED_MAX);
       const records = all.filter((one) => isWanted(one, { who, text, sinceMs: Number(sinceMs) }));
-      return c.json({ records: records.slice(0, limit) } satisfies AuditResponse);
+      return c.json({ records: records.slice(0, limit).map(publicRecord) } satisfies AuditResponse);
     })
     .get("/v1/audit/export", async (c) => {
       const now = await store.position();
@@ -61,7 +62,7 @@ function pageOf(
   }
   // The time keeps ids apart when a restored store counts the same versions again.
   const records = [...versions.values()].flatMap((some) =>
-    some.map((one, i) => ({ id: `${one.version}-${i}-${one.atMs}`, ...one })),
+    some.map((one, i) => ({ id: `${one.version}-${i}-${one.atMs}`, ...publicRecord(one) })),
   );
   return { records, cursor: `${now.epoch}.${last}`, isLast, missing, wholeFrom };
 }

@@ -3,9 +3,11 @@ import { type Context, Hono } from "hono";
 import * as z from "zod";
 import type { DecisionAnswer } from "../../agent/api/decisions.ts";
 import type { ExplainAnswer, ExplainQuestion, ExplainRefusal } from "../../agent/api/explain.ts";
+import { err, type Result } from "../../agent/base/result.ts";
 import { answerQuestion } from "../../agent/policy/explain/answer-question.ts";
 import { meshDirectory } from "../push/explain-mesh.ts";
 import { findDecision } from "../push/find-decision.ts";
+import { withoutHeaderValues } from "../push/hidden-values.ts";
 import type { Hub } from "../push/hub.ts";
 import type { Mesh } from "../push/mesh.ts";
 import { BODY_BYTES_MAX, bounded, readBody, refuse } from "./answers.ts";
@@ -52,24 +54,38 @@ export function explainRoutes({ hub, mesh }: ExplainDeps) {
     .post("/v1/explain", bounded(BODY_BYTES_MAX), async (c) => {
       const body = await readBody(c, question);
       if (!body.ok) return body.error;
-      return explained(c, { hub, mesh }, body.value);
+      const answer = answered(c, { hub, mesh }, body.value);
+      return answer.ok ? c.json(answer.value) : answer.error;
     });
 }
 
-/** From who calls whom alone, as a URL names them. */
+/** For the dashboard's graph: only who calls whom, as a URL names them. */
 export function explainEdge(c: Context, deps: ExplainDeps): Response {
-  const asked = question.safeParse(c.req.query());
-  return asked.success
-    ? explained(c, deps, asked.data)
-    : refuse(c, 400, "invalid_question", "say who calls whom, in `from` and `to`");
+  const answer = answerBody(c, deps, c.req.query());
+  if (!answer.ok) return answer.error;
+  const results = answer.value.results.map(({ hosts, explanation }) => ({
+    hosts,
+    explanation: { ...explanation, steps: explanation.steps.map(withoutHeaderValues) },
+  }));
+  return c.json({ ...answer.value, results } satisfies ExplainAnswer);
 }
 
-function explained(c: Context, { hub, mesh }: ExplainDeps, asked: ExplainQuestion): Response {
+/** Checks `body` as POST /v1/explain does, and answers it. The message of a malformed field begins with the field's name. */
+export function answerBody(c: Context, deps: ExplainDeps, body: unknown): Answered {
+  const asked = question.safeParse(body);
+  if (asked.success) return answered(c, deps, asked.data);
+  const [issue] = asked.error.issues;
+  return err(refuse(c, 400, "invalid_question", `${String(issue?.path[0])}: ${issue?.message}`));
+}
+
+type Answered = Result<ExplainAnswer, Response>;
+
+function answered(c: Context, { hub, mesh }: ExplainDeps, asked: ExplainQuestion): Answered {
   const { latest } = hub;
   if (latest === undefined)
-    return refuse(c, 503, "no_version", "nothing is published yet", { next: "ask again" });
+    return err(refuse(c, 503, "no_version", "nothing is published yet", { next: "ask again" }));
   const answer = answerQuestion(meshDirectory(latest, mesh.settings), asked);
-  if (answer.ok) return c.json(answer.value satisfies ExplainAnswer);
+  if (answer.ok) return answer;
   const { code, message, next } = answer.error;
-  return refuse(c, STATUS[code], code, message, { next });
+  return err(refuse(c, STATUS[code], code, message, { next }));
 }

@@ -104,7 +104,7 @@ function changed(before: HostSettings, request: HostSettingsRequest): HostSettin
 }
 
 /** Host name to `NAMESPACE/NAME` of its Workloads. */
-function workloadsByHost(state: MeshState): ReadonlyMap<string, readonly string[]> {
+export function workloadsByHost(state: MeshState): ReadonlyMap<string, readonly string[]> {
   const found = new Map<string, string[]>();
   for (const { document } of withGroupMembers(withSelectedHosts(state)).resources) {
     if (document.kind !== "Workload") continue;

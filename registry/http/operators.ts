@@ -2,6 +2,7 @@
 
 import { type Context, Hono } from "hono";
 import * as z from "zod";
+import { CHANGE_ID } from "../../agent/api/audit.ts";
 import {
   type MemberReport,
   type MembersAnswer,
@@ -27,7 +28,8 @@ import { laterCheck } from "../people/later-changes.ts";
 import { writerCheck } from "../people/writer-rules.ts";
 import type { EditCheck } from "../push/edits.ts";
 import type { Hub } from "../push/hub.ts";
-import type { Refusal } from "../push/mesh.ts";
+import { readChange } from "../push/kept-edits.ts";
+import type { ApplyRequest, Refusal } from "../push/mesh.ts";
 import type { MeshState } from "../store/store.ts";
 import { type AccessRoutesDeps, accessRoutes } from "./access-routes.ts";
 import { type AdoptionDeps, adoptionRoutes } from "./adoption.ts";
@@ -111,26 +113,49 @@ function refuseChange(c: Context<OperatorEnv>, refusal: Refusal): Response {
   return refuse(c, ...wordsOf(refusal), { problems, ...next });
 }
 
+async function applyAs(
+  c: Context<OperatorEnv>,
+  deps: OperatorRoutesDeps,
+  change: Pick<ApplyRequest, "documents" | "undoes">,
+): Promise<Response> {
+  const isDryRun = c.req.query("dryRun") === "1";
+  const isForced = c.req.query("force") === "1";
+  const [who, roles] = [c.get("operator"), c.get("roles")];
+  // A reader's dry run is a diff: a warning about each resource would only be noise.
+  const isUnchecked = isAdmin(roles) ? isForced : isDryRun && writtenBy(roles).length === 0;
+  const check = isUnchecked ? undefined : await checkFor(roles, deps);
+  const isByWriter = check !== undefined && !isAdmin(roles);
+  const applied = await deps.mesh.apply({ ...change, who, isDryRun, isForced, check, isByWriter });
+  if (!applied.ok) return refuseChange(c, applied.error);
+  if (isByWriter && !isDryRun)
+    deps.limits.wrote(
+      who,
+      applied.value.results.filter((one) => one.change !== "unchanged").length,
+    );
+  return c.json(applied.value satisfies ApplyResponse);
+}
+
+async function undo(c: Context<OperatorEnv>, deps: OperatorRoutesDeps): Promise<Response> {
+  const [id, version, check] = CHANGE_ID.exec(c.req.param("id") ?? "") ?? [];
+  const undoes = version === undefined ? undefined : await readChange(Number(version), deps);
+  if (undoes === undefined || (check !== undefined && undoes.id !== id))
+    return refuse(c, 404, "not_found", "the audit of this mesh has no such change", {
+      next: "check the mesh with `meshctl whoami`, and the version with `meshctl audit`",
+    });
+  if (undoes.edits.length === 0)
+    return refuse(c, 409, "not_kept", `version ${version} cannot be undone`, { next: NOT_KEPT });
+  const documents = undoes.edits.flatMap(({ before }) => before ?? []);
+  return applyAs(c, deps, { documents, undoes });
+}
+
 function resourceRoutes(deps: OperatorRoutesDeps) {
-  const { store, mesh, limits } = deps;
+  const { store, mesh } = deps;
   return new Hono<OperatorEnv>()
     .post("/v1/apply", bounded(OPERATOR_BODY_BYTES_MAX), async (c) => {
       const body = await readOperatorsBody(c, applyBody);
-      if (!body.ok) return body.error;
-      const { documents } = body.value;
-      const isDryRun = c.req.query("dryRun") === "1";
-      const isForced = c.req.query("force") === "1";
-      const [who, roles] = [c.get("operator"), c.get("roles")];
-      // A reader's dry run is a diff: a warning about each resource would only be noise.
-      const isUnchecked = isAdmin(roles) ? isForced : isDryRun && writtenBy(roles).length === 0;
-      const check = isUnchecked ? undefined : await checkFor(roles, deps);
-      const isByWriter = check !== undefined && !isAdmin(roles);
-      const applied = await mesh.apply({ documents, who, isDryRun, isForced, check, isByWriter });
-      if (!applied.ok) return refuseChange(c, applied.error);
-      if (isByWriter && !isDryRun)
-        limits.wrote(who, applied.value.results.filter((one) => one.change !== "unchanged").length);
-      return c.json(applied.value satisfies ApplyResponse);
+      return body.ok ? applyAs(c, deps, body.value) : body.error;
     })
+    .post("/v1/changes/:id/undo", (c) => undo(c, deps))
     .post("/v1/validate", bounded(OPERATOR_BODY_BYTES_MAX), async (c) => {
       const body = await readOperatorsBody(c, applyBody);
       if (!body.ok) return body.error;
@@ -197,11 +222,9 @@ async function validGroupTokenOf(
 }
 
 async function statusOf(deps: OperatorRoutesDeps): Promise<MeshStatus> {
-  const { store, hub, restless } = deps;
-  const clocks = new Map(deps.members().map((member) => [member.name, wrongClockOf(member)]));
+  const { store } = deps;
   const state = await store.state();
-  const { epoch, version, hosts } = state;
-  const statuses = new Map(hub.statuses().map((status) => [status.host, status]));
+  const { epoch, version } = state;
   const [sources, taskWarnings] = [deps.sources(state), deps.mesh.taskWarnings(state)];
   return {
     epoch,
@@ -210,27 +233,36 @@ async function statusOf(deps: OperatorRoutesDeps): Promise<MeshStatus> {
     ...(taskWarnings.length === 0 ? {} : { taskWarnings }),
     ...deps.secrets.endingSoon(state, deps.clock.wallMs()),
     ...groupWarnings(state, (await store.access()).tokens, deps),
-    hosts: hosts.map(({ name, addresses }): HostStatus => {
-      const status = statuses.get(name);
-      const nack = status?.nack;
-      const copies = hub.seats.copiesOf(name);
-      const seen = restless(name);
-      const clockAheadMs = clocks.get(name);
-      return {
-        name,
-        address: addresses[0],
-        isConnected: status?.isConnected ?? false,
-        agentVersion: status?.agentVersion || undefined,
-        ackedVersion: status?.acked?.epoch === epoch ? status.acked.version : undefined,
-        ...(nack === undefined ? {} : { nack: { version: nack.version, reasons: nack.reasons } }),
-        certificateExpiresAtMs: hub.certificateExpiryOf(name),
-        ...closedAt(hub, name),
-        ...(copies.length === 0 ? {} : { copies }),
-        ...(seen === undefined ? {} : { restless: seen }),
-        ...(clockAheadMs === undefined ? {} : { clockAheadMs }),
-      };
-    }),
+    hosts: hostStatuses(state, deps),
   };
+}
+
+export function hostStatuses(
+  { epoch, hosts }: Pick<MeshState, "epoch" | "hosts">,
+  { hub, restless, members }: Pick<OperatorRoutesDeps, "hub" | "restless" | "members">,
+): HostStatus[] {
+  const clocks = new Map(members().map((member) => [member.name, wrongClockOf(member)]));
+  const statuses = new Map(hub.statuses().map((status) => [status.host, status]));
+  return hosts.map(({ name, addresses }): HostStatus => {
+    const status = statuses.get(name);
+    const nack = status?.nack;
+    const copies = hub.seats.copiesOf(name);
+    const seen = restless(name);
+    const clockAheadMs = clocks.get(name);
+    return {
+      name,
+      address: addresses[0],
+      isConnected: status?.isConnected ?? false,
+      agentVersion: status?.agentVersion || undefined,
+      ackedVersion: status?.acked?.epoch === epoch ? status.acked.version : undefined,
+      ...(nack === undefined ? {} : { nack: { version: nack.version, reasons: nack.reasons } }),
+      certificateExpiresAtMs: hub.certificateExpiryOf(name),
+      ...closedAt(hub, name),
+      ...(copies.length === 0 ? {} : { copies }),
+      ...(seen === undefined ? {} : { restless: seen }),
+      ...(clockAheadMs === undefined ? {} : { clockAheadMs }),
+    };
+  });
 }
 
 function closedAt({ latest }: Hub, host: string): Pick<HostStatus, "closed"> {
@@ -238,6 +270,8 @@ function closedAt({ latest }: Hub, host: string): Pick<HostStatus, "closed"> {
   return closed.length === 0 ? {} : { closed };
 }
 
+const NOT_KEPT =
+  "it changed no resource, was too large to keep, or was made by an older server: see `meshctl audit --changes`";
 const EXCEEDS = "nothing was changed: resources that writers control depend on it";
 const EDIT_OR_FORCE = "change or delete those resources first, or skip this check with --force";
 const UPGRADE_OR_FORCE =
@@ -255,6 +289,8 @@ function wordsOf({
       return [403, code, "nothing was changed: your roles do not allow all of it"];
     case "not_found":
       return [404, code, "there is no such resource: see `meshctl get`"];
+    case "changed_since":
+      return [409, code, "nothing was undone: undo the later changes first, the newest first"];
     case "conflict":
       return [409, code, "others kept changing the mesh meanwhile: try again"];
   }

@@ -34,6 +34,7 @@ const NEEDS: { readonly [route: string]: Need } = {
   "POST /v1/watches": "tap",
   "POST /v1/watches/calls": "tap",
   "POST /v1/apply": "write",
+  "POST /v1/changes/:id/undo": "write",
   "DELETE /v1/resources/:apiVersion/:kind/:namespace/:name": "write",
   "POST /v1/rollouts/:namespace/:name": "write",
 };
@@ -49,7 +50,8 @@ export function needOf(c: Context): Need | undefined {
 function needAt({ req }: Context, route: string): Need {
   if (route === "POST /v1/apply" && req.query("dryRun") === "1") return "read";
   // A forced apply makes older agents refuse traffic.
-  if (route === "POST /v1/apply" && req.query("force") === "1") return "admin";
+  const applies = route === "POST /v1/apply" || route === "POST /v1/changes/:id/undo";
+  if (applies && req.query("force") === "1") return "admin";
   return NEEDS[route] ?? "admin";
 }
 

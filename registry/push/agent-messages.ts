@@ -5,6 +5,7 @@ import type { AgentMessage } from "../../agent/api/session.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { decisionReply } from "./decision-message.ts";
 import { edgeReport } from "./edge-message.ts";
+import { reportReply } from "./report-message.ts";
 import { rolloutReport } from "./rollout-message.ts";
 import { upgradeReply } from "./upgrade-message.ts";
 import { watchReply } from "./watch-message.ts";
@@ -32,6 +33,7 @@ const message = z.discriminatedUnion("type", [
   }),
   z.strictObject({ type: z.literal("ack"), ...position }),
   edgeReport,
+  reportReply,
   rolloutReport,
   decisionReply,
   upgradeReply,

@@ -12,6 +12,7 @@
 import { SPEAKS_CREDENTIALS } from "../../agent/api/credentials.ts";
 import { type DecisionAnswer, SPEAKS_DECISIONS } from "../../agent/api/decisions.ts";
 import type { EdgeReport } from "../../agent/api/edges.ts";
+import { type HostReport, SPEAKS_REPORTS } from "../../agent/api/host-report.ts";
 import type { Recall } from "../../agent/api/recordings.ts";
 import type { RolloutReport } from "../../agent/api/rollout-status.ts";
 import { type ServerList, SPEAKS_SERVERS } from "../../agent/api/server-list.ts";
@@ -150,6 +151,9 @@ export class AgentSession {
   readonly #questions: AgentQuestions<DecisionAnswer>;
   #speaksUpgrades = false;
   #speaksServers = false;
+  #speaksReports = false;
+  /** Made at the first question. */
+  #reports: AgentQuestions<HostReport> | undefined;
   #isCatchingUp = false;
   readonly #rest = new AgentRest();
   #isResting = false;
@@ -195,6 +199,7 @@ export class AgentSession {
     else if (message.value.type === "edges" || message.value.type === "rollouts")
       this.#hear(message.value);
     else if (message.value.type === "decision") this.#questions.heard(message.value);
+    else if (message.value.type === "report") this.#reports?.heard(message.value);
     else if (message.value.type === "upgrade") this.#upgrades.heard(message.value);
     else if (message.value.type === "watch") this.#watches?.heard(message.value);
     else this.#answer(message.value);
@@ -313,6 +318,7 @@ export class AgentSession {
     this.#state = "closed";
     this.#deadline.cancel();
     this.#questions.end();
+    this.#reports?.end();
     this.#upgrades.end();
     this.#watches?.end();
     this.#deps.log.debug("agent session ended", { host: this.host });
@@ -323,6 +329,12 @@ export class AgentSession {
   explain(id: string): Promise<DecisionFound> | undefined {
     if (!this.#speaksDecisions || this.#state === "closed") return undefined;
     return this.#questions.ask((turn) => this.#tellSoon({ type: "decision", turn, id }));
+  }
+
+  async report(): Promise<Result<HostReport, string>> {
+    if (!this.#speaksReports) return err("its agent is too old to report: upgrade it");
+    this.#reports ??= new AgentQuestions(this.#deps.timers);
+    return this.#reports.ask((turn) => this.#tellSoon({ type: "report", turn }));
   }
 
   async upgrade(order: UpgradeOrder): Promise<Result<UpgradeReport, string>> {
@@ -353,6 +365,7 @@ export class AgentSession {
     this.#members = this.#deps.gossip.feedFor(this.host, this.#localAddress, hello.speaks ?? []);
     this.#speaksDecisions = hello.speaks?.includes(SPEAKS_DECISIONS) ?? false;
     this.#speaksCredentials = hello.speaks?.includes(SPEAKS_CREDENTIALS) ?? false;
+    this.#speaksReports = hello.speaks?.includes(SPEAKS_REPORTS) ?? false;
     this.#speaksServers = hello.speaks?.includes(SPEAKS_SERVERS) ?? false;
     this.#speaksUpgrades = hello.speaks?.includes(SPEAKS_UPGRADES) ?? false;
     if (hello.speaks?.includes(SPEAKS_WATCHES))

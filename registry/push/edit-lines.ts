@@ -1,18 +1,16 @@
-// The audit's lines for changed resources: which fields changed, from what to what. Values that often hold secrets are never stored.
+// The audit's lines for changed resources: which fields changed, from what to what. They hide values that often hold secrets.
 import type { FieldChange } from "../../agent/api/audit.ts";
 import { isMapping, type Mapping } from "../../agent/api/metadata.ts";
 import { canonicalJson, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/session.ts";
 import { auditLine } from "../store/audit-line.ts";
 import type { Edit } from "./edits.ts";
+import { HIDDEN, isSecret, withoutUrlSecrets } from "./hidden-values.ts";
 
 const VALUE_CHARS_MAX = 400;
 const CHANGES_PER_RESOURCE_MAX = 12;
 /** Of all changes in one version. Later resources of a large apply get their sentence only. */
 const CHANGE_CHARS_MAX = 32_000;
-const HIDDEN = "(hidden)";
-const SECRET_FIELD =
-  /^(?:headers|withoutHeaders|httpHeaders|\w+HeaderModifier|includeAdditionalHeadersInCheck|queryParams|annotations|environmentVariables|directResponse|command|jwks)$/;
 
 export function editLines(edits: readonly Edit[]): string[] {
   let leftChars = CHANGE_CHARS_MAX;
@@ -32,13 +30,6 @@ function partsOf(document: ResourceDocument | undefined): unknown {
   const { labels, annotations } = document?.metadata ?? {};
   return { metadata: { labels, annotations }, spec: document?.spec ?? {} };
 }
-
-/** A condition of an AuthorizationPolicy may compare a header with an API key. */
-const isSecret = (name: string, holder: unknown): boolean =>
-  SECRET_FIELD.test(name) ||
-  (/^(?:values|notValues)$/.test(name) &&
-    isMapping(holder) &&
-    String(holder["key"]).startsWith("request.headers"));
 
 function* differences(before: unknown, after: unknown, path: string): Iterable<FieldChange> {
   if (canonicalJson(before) === canonicalJson(after)) return;
@@ -68,10 +59,6 @@ const changeOf = (
   ...(before === undefined ? {} : { before: cut(show(before)) }),
   ...(after === undefined ? {} : { after: cut(show(after)) }),
 });
-
-/** A URL or a path in any field may carry a password, or a key in its query. */
-const withoutUrlSecrets = (text: string): string =>
-  text.replace(/\/\/[^/@]*@/, `//${HIDDEN}@`).replace(/\?[^?=]*=.*/s, `?${HIDDEN}`);
 
 const shownJson = (value: unknown): string =>
   JSON.stringify(value, function hide(this: unknown, name, inner: unknown) {

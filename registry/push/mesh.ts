@@ -38,6 +38,7 @@ import { type EditCheck, editsOf, refusedEdits, storedAs } from "./edits.ts";
 import { type ComputeHosts, moved, removed } from "./host-changes.ts";
 import { HostReports } from "./host-reports.ts";
 import type { Hub } from "./hub.ts";
+import { type KeptChange, type Sealing, standingOf, withKeptEdits } from "./kept-edits.ts";
 import { objectionsTo } from "./objections.ts";
 import { isRollout, type Steer, withStatuses } from "./rollout-steps.ts";
 import { asSentToAgents, selectionProblems } from "./selected-hosts.ts";
@@ -50,7 +51,13 @@ const YIELD_PER_WORK = 2;
 const YIELD_MAX_MS = 1_000;
 
 export interface Refusal {
-  readonly code: "invalid_resource" | "agents_cannot_run" | "not_found" | "conflict" | "forbidden";
+  readonly code:
+    | "invalid_resource"
+    | "agents_cannot_run"
+    | "not_found"
+    | "conflict"
+    | "forbidden"
+    | "changed_since";
   readonly problems: readonly Problem[];
 }
 
@@ -63,6 +70,8 @@ export interface ApplyRequest {
   /** Absent: the operator may change everything. A dry run reports the check's problems as warnings. */
   readonly check?: EditCheck | undefined;
   readonly isByWriter?: boolean;
+  /** The change that this one undoes. `documents` are then its earlier resources. */
+  readonly undoes?: KeptChange | undefined;
 }
 
 interface Change extends Partial<DiscoveredChange> {
@@ -82,6 +91,8 @@ export interface MeshDeps {
   readonly clock: Clock;
   /** Absent: hosts' reports are committed without pauses. */
   readonly timers?: Timers;
+  /** Absent: changes cannot be undone. */
+  readonly vault?: Sealing;
   readonly log: Log;
 }
 
@@ -124,15 +135,22 @@ export class Mesh {
     }
     return this.#oneAtATime(() =>
       this.#change(request, (state) => {
+        const undo = undoPlan(request.undoes, state);
+        if (!undo.ok) return undo;
+        const { earlier, deleted, lines } = undo.value;
         const before = storedAs(state.resources, documents.map(keyOf));
         const nowMs = this.#deps.clock.wallMs();
-        const dated = withStatuses(withCreationTimes(documents, before, nowMs), before, nowMs);
-        const results = dated.map((document) => ({
+        // A restored resource keeps its age, which decides between two rules for one thing.
+        const aged = withCreationTimes(documents, new Map([...earlier, ...before]), nowMs);
+        const dated = withStatuses(aged, before, nowMs);
+        const results: AppliedResource[] = dated.map((document) => ({
           ref: refOf(document),
           change: changeOf(before.get(refOf(document)), document),
         }));
+        for (const one of deleted) results.push({ ref: refOf(one), change: "deleted" });
         const put = dated.filter((_, i) => results[i]?.change !== "unchanged");
-        const edits = editsOf(state, put, []);
+        const remove = deleted.map(keyOf);
+        const edits = editsOf(state, put, remove);
         const refused = refusedEdits(request.check, edits, state);
         if (refused.length > 0 && !request.isDryRun)
           return err({ code: "forbidden", problems: refused });
@@ -143,9 +161,9 @@ export class Mesh {
         );
         if (objections.some(({ severity }) => severity === "error"))
           return err({ code: "agents_cannot_run", problems: objections });
-        const what = editLines(edits);
+        const what = [...lines, ...editLines(edits)];
         const titles = documents.map(titleOf);
-        const change = { put, remove: [], putHosts: [], what };
+        const change = { put, remove, putHosts: [], what };
         const warned = refused.map((one): Problem => ({ ...one, severity: "warning" }));
         const all = [...problems, ...warned, ...objections];
         return ok({
@@ -334,7 +352,7 @@ export class Mesh {
       const done = ok({ epoch, version, results, warnings });
       if (isEmpty || by.isDryRun) return done;
       const committed = await this.#deps.store.commit({
-        ...storable(change),
+        ...storable(this.#withKeptEdits(state, change)),
         expectVersion: state.version,
         putAllocations: candidate.catalog.reservationsChanged,
         who: by.who,
@@ -352,6 +370,14 @@ export class Mesh {
       return done;
     }
     return err({ code: "conflict", problems: [] });
+  }
+
+  #withKeptEdits(state: MeshState, change: Change): Change {
+    const { vault } = this.#deps;
+    const { put, remove, what } = change;
+    if (vault === undefined || put.length + remove.length === 0) return change;
+    const edits = editsOf(state, put, remove);
+    return { ...change, what: withKeptEdits(what, edits, state.version + 1, vault) };
   }
 
   /** A change must also fit the mesh without the pending step. Otherwise the server would refuse that step's undo. */
@@ -447,6 +473,17 @@ const storable = ({ isUnaudited, ...change }: Change) => ({
   putDiscovered: change.putDiscovered ?? [],
   removeDiscovered: change.removeDiscovered ?? [],
 });
+
+/** What an undo adds to an apply: the earlier resources by refOf(), those to delete, and a line for the audit. */
+function undoPlan(undone: KeptChange | undefined, state: MeshState) {
+  const { pending = [], conflicts = [] } = undone ? standingOf(undone.edits, state) : {};
+  if (conflicts.length > 0) return err<Refusal>({ code: "changed_since", problems: conflicts });
+  return ok({
+    earlier: pending.flatMap(({ before }) => (before ? [[refOf(before), before] as const] : [])),
+    deleted: pending.flatMap(({ before, subject }) => (before ? [] : [subject])),
+    lines: pending.length === 0 ? [] : [`undo version ${undone?.version}`],
+  });
+}
 
 function changeOf(
   before: ResourceDocument | undefined,

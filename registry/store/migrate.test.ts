@@ -78,6 +78,10 @@ test("a mesh moves to Consul whole, and neither store begins an empty one beside
 
   expect(await migrate()).toMatchObject({ version: 3, resources: 3, hosts: 0 });
   expect(await withServer(true, contents)).toEqual(before);
+  const undone = await withServer(true, (registry, operator) =>
+    ask(registry, "POST", "/v1/changes/2/undo?dryRun=1", {}, { operator }),
+  );
+  expect(undone.body).toMatchObject({ results: [{ change: "deleted" }] });
   await expect(migrate()).rejects.toThrow("already holds this mesh, at version 3");
   await expect(withServer(false, contents)).rejects.toThrow("this server's mesh is in Consul");
   expect(await withServer(false, contents, true)).toEqual(before); // asked for by --new-epoch

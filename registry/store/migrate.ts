@@ -7,7 +7,7 @@ import { rowsOfMesh } from "./consul-rows.ts";
 import type { Beginning, ConsulStoreDeps } from "./consul-state.ts";
 import { type ConsulStoreOptions, openConsulStore } from "./open-consul.ts";
 import { embeddedFile, openSqlite } from "./open-embedded.ts";
-import type { AuditRecord, Store } from "./store.ts";
+import type { Store, StoredRecord } from "./store.ts";
 
 export interface Moved {
   readonly version: number;
@@ -60,11 +60,14 @@ async function beginningOf(store: Store): Promise<Beginning> {
 }
 
 /** `records`: newest first. */
-function byVersion(records: readonly AuditRecord[]): AuditEntry[] {
+function byVersion(records: readonly StoredRecord[]): AuditEntry[] {
   const entries = new Map<number, AuditEntry>();
-  for (const { what, changes, ...record } of [...records].reverse()) {
+  for (const { what, changes, sealedEdits, ...record } of [...records].reverse()) {
     const before = entries.get(record.version)?.what ?? [];
-    entries.set(record.version, { ...record, what: [...before, auditLine(what, changes)] });
+    entries.set(record.version, {
+      ...record,
+      what: [...before, auditLine(what, changes, sealedEdits)],
+    });
   }
   return [...entries.values()];
 }

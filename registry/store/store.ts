@@ -10,6 +10,7 @@ import type { TokenGroup } from "../../agent/api/operator-api.ts";
 import { groupOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/session.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
+import type { StoredRecord } from "./audit-line.ts";
 
 /** `epoch` rises when the whole was replaced, `version` with every change that agents can see. */
 export interface Position {
@@ -164,12 +165,12 @@ export interface Allocation {
   readonly source?: string;
 }
 
-export type { AuditRecord };
+export type { AuditRecord, StoredRecord };
 
 /** A part of the audit. A version may have no records, as when a source reports a task. */
 export interface AuditSpan {
   /** Whole versions, oldest first. */
-  readonly records: readonly AuditRecord[];
+  readonly records: readonly StoredRecord[];
   /** Ranges of versions of which no record is lost, oldest first. */
   readonly kept: readonly (readonly [from: number, to: number])[];
   /** Before this version the store keeps only operators' records. Absent: it has dropped none. */
@@ -289,7 +290,7 @@ export interface Store {
     compute: (access: Access) => Result<AccessChange, E>,
   ): Promise<Result<AccessChange, E>>;
   /** Newest first. */
-  audit(countMax: number): Promise<readonly AuditRecord[]>;
+  audit(countMax: number): Promise<readonly StoredRecord[]>;
   /** The records of at most `versionsMax` versions after `version` that the store still has. */
   auditAfter(version: number, versionsMax: number): Promise<AuditSpan>;
   /** Calls back after another server's write came, which state() then shows. Returns how to end it. */

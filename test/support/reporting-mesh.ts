@@ -5,6 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { DiscoveredService } from "../../agent/api/discovered.ts";
 import { EDGES_FORMAT, type EdgeReport, type EdgeSample, UNKNOWN } from "../../agent/api/edges.ts";
+import type { HostReport } from "../../agent/api/host-report.ts";
 import { parseJoinToken } from "../../agent/api/join-token.ts";
 import type { JoinResponse, Manifest, ServerMessage } from "../../agent/api/session.ts";
 import { hostIdentity } from "../../agent/api/spiffe.ts";
@@ -34,6 +35,8 @@ export class ReportingMesh {
   readonly #asked = new Map<string, (question: Question) => void>();
   readonly #clock: Offsets;
   #nextUid = 20_000;
+  /** The answer of each host to the server's question for a report. */
+  readonly reports = new Map<string, HostReport>();
   registry: Registry;
   readonly operatorToken: string;
 
@@ -179,6 +182,7 @@ export class ReportingMesh {
     while (agent.closed === undefined) {
       const message = await agent.next();
       if (message?.type === "decision") this.#asked.get(host)?.(message);
+      if (message?.type === "report") agent.say({ ...message, answer: this.reports.get(host) });
       if (message?.type !== "manifest") continue;
       const { epoch, version } = JSON.parse(message.manifest.payload) as Manifest;
       agent.say({ type: "ack", epoch, version });

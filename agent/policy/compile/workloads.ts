@@ -49,6 +49,13 @@ interface WorkloadsDeps {
 export const localWorkloads = (host: string, sources: Sources): readonly Workload[] =>
   sources.Workload.filter(({ spec }) => spec.hosts.includes(host));
 
+/** The workload with the targets by which policies can name it. */
+export const governedOf = (workload: Workload, sources: Sources, hosts: HostBook) => ({
+  ...workload,
+  backs: backedBy(workload, sources.ServiceEntry, hosts),
+  serves: listenersServed(workload, sources),
+});
+
 export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
   const compiled: LocalWorkload[] = [];
   const seen = new Map<string, string>();
@@ -76,11 +83,7 @@ export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
       continue;
     }
     const ports = inboundPorts(workload, deps);
-    const governed = {
-      ...workload,
-      backs: backedBy(workload, deps.sources.ServiceEntry, deps.hosts),
-      serves: listenersServed(workload, deps.sources),
-    };
+    const governed = governedOf(workload, deps.sources, deps.hosts);
     const policies = compileAuthorization(deps.sources.AuthorizationPolicy, governed, {
       ...deps.mesh,
       endsAlike: endAlike(deps.sources),

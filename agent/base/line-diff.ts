@@ -9,8 +9,19 @@ type Line = readonly [mark: " " | "-" | "+", text: string];
 /** Empty if they are equal; each line begins with `-`, `+` or a space, far away equal lines are left out as `...`. */
 export function lineDiff(before: string, after: string): string[] {
   if (before === after) return [];
-  const lines = align(splitLines(before), splitLines(after));
-  return shorten(lines);
+  const [a, b] = [splitLines(before), splitLines(after)];
+  // Equal lines at both ends need no alignment, so a small change of a long text stays small.
+  const shorter = Math.min(a.length, b.length);
+  let [head, tail] = [0, 0];
+  while (head < shorter && a[head] === b[head]) head++;
+  while (head + tail < shorter && a.at(-1 - tail) === b.at(-1 - tail)) tail++;
+  const middle = (lines: string[]): string[] => lines.slice(head, lines.length - tail);
+  const same = (lines: string[]): Line[] => lines.map((text) => [" ", text]);
+  return shorten([
+    ...same(a.slice(0, head)),
+    ...align(middle(a), middle(b)),
+    ...same(a.slice(a.length - tail)),
+  ]);
 }
 
 const splitLines = (text: string): string[] =>

@@ -1,6 +1,6 @@
 // One line about a resource, for tables.
 
-import type { ListenersSpec } from "../agent/api/gateway-api.ts";
+import type { ListenersSpec } from "./gateway-api.ts";
 import {
   isKind,
   kindOf,
@@ -32,10 +32,10 @@ import {
   readWorkload,
   readWorkloadEntry,
   readWorkloadGroup,
-} from "../agent/api/resource.ts";
-import type { RolloutSpec } from "../agent/api/rollout.ts";
-import type { ResourceDocument } from "../agent/api/session.ts";
-import { labelsText } from "./host-settings.ts";
+} from "./resource.ts";
+import type { RolloutSpec } from "./rollout.ts";
+import type { AuthorizationPolicySpec } from "./security.ts";
+import type { ResourceDocument } from "./session.ts";
 
 export function summaryOf(doc: ResourceDocument): string {
   const kind = kindOf(doc);
@@ -80,13 +80,13 @@ export function summaryOf(doc: ResourceDocument): string {
       return `${mtls?.mode ?? "UNSET"} for ${selected(selector?.matchLabels)}`;
     }
     case "RequestAuthentication": {
-      const { selector, jwtRules = [] } = readRequestAuthentication(doc);
+      const { jwtRules = [], ...policy } = readRequestAuthentication(doc);
       const issuers = jwtRules.map(({ issuer = "any issuer" }) => issuer);
-      return `tokens of ${issuers.join(", ") || "nobody"} for ${selected(selector?.matchLabels)}`;
+      return `tokens of ${issuers.join(", ") || "nobody"} for ${chosen(policy)}`;
     }
     case "AuthorizationPolicy": {
-      const { selector, action = "ALLOW", rules = [] } = readAuthorizationPolicy(doc);
-      return `${action} for ${selected(selector?.matchLabels)}: ${count(rules.length, "rule")}`;
+      const { action = "ALLOW", rules = [], ...policy } = readAuthorizationPolicy(doc);
+      return `${action} for ${chosen(policy)}: ${count(rules.length, "rule")}`;
     }
     case "RateLimit": {
       const { selector, limits } = readRateLimit(doc);
@@ -156,6 +156,20 @@ const ofRoute = ({
   readonly hostnames?: readonly string[] | undefined;
   readonly rules?: readonly unknown[] | undefined;
 }): string => `${hostnames.join(", ")}: ${count(rules.length, "rule")}`;
+
+export const labelsText = (labels: { readonly [name: string]: string } = {}): string =>
+  Object.entries(labels)
+    .map((pair) => pair.join("="))
+    .sort()
+    .join(" ") || "-";
+
+/** A policy names its workloads by targets or by a selector. */
+const chosen = ({
+  selector,
+  targetRefs,
+}: Pick<AuthorizationPolicySpec, "selector" | "targetRefs">): string =>
+  targetRefs?.map(({ kind, name }) => `${kind} ${name}`).join(", ") ??
+  selected(selector?.matchLabels);
 
 const count = (n: number, word: string): string => `${n} ${word}${n === 1 ? "" : "s"}`;
 const selected = (labels: Record<string, string> | undefined): string =>

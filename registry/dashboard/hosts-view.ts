@@ -1,0 +1,146 @@
+// Hosts for the dashboard: the facts of `meshctl status` and `meshctl host list`, each agent's own report, and its traffic.
+import { EDGE_REPORT_INTERVAL_MS } from "../../agent/api/edges.ts";
+import type { HostReport } from "../../agent/api/host-report.ts";
+import type { HostStatus } from "../../agent/api/operator-api.ts";
+import type { CertificateRow, HostPage, HostRow, HostsPage } from "../../agent/api/page-views.ts";
+import { workloadsByHost } from "../http/hosts.ts";
+import { hostStatuses, type OperatorRoutesDeps } from "../http/operators.ts";
+import { FIELD, FIELDS, MINUTE_MS, windowBefore } from "../push/edge-record.ts";
+import { withoutUrlSecrets } from "../push/hidden-values.ts";
+import type { HostRecord, MeshState } from "../store/store.ts";
+import type { Reported } from "./agent-reports.ts";
+import { type CertificatesDeps, certificatesOfHost } from "./certificates-view.ts";
+
+/** The list has only a host's worst problem, cut to this length. */
+const LISTED_CHARS_MAX = 200;
+
+export interface HostsDeps
+  extends CertificatesDeps,
+    Pick<OperatorRoutesDeps, "edges" | "members" | "restless"> {
+  /** Hosts with a session at another server. It may reject. */
+  seenByOthers(): Promise<Iterable<string>>;
+}
+
+export async function hostsPage(deps: HostsDeps): Promise<HostsPage> {
+  const [reports, state] = [await deps.reports.read(), await deps.store.state()];
+  const hosts = (await rowsOf(state, state.hosts, reports, deps)).map((row) => ({
+    ...row,
+    problems: row.problems.slice(0, 1).map((text) => text.slice(0, LISTED_CHARS_MAX)),
+  }));
+  return { nowMs: deps.clock.wallMs(), version: state.version, hosts };
+}
+
+/** Undefined: the mesh has no such host. */
+export async function hostPage(name: string, deps: HostsDeps): Promise<HostPage | undefined> {
+  const [reports, state] = [await deps.reports.read(name), await deps.store.state()];
+  const record = state.hosts.find((host) => host.name === name);
+  const [host] = record ? await rowsOf(state, [record], reports, deps) : [];
+  if (record === undefined || host === undefined) return undefined;
+  const { joinedAtMs, serviceAccounts, group } = record;
+  return {
+    ...{ nowMs: deps.clock.wallMs(), version: state.version, host, joinedAtMs, serviceAccounts },
+    group: group?.name,
+    certificates: certificatesOfHost(record, reports.get(name), deps),
+  };
+}
+
+async function rowsOf(
+  state: MeshState,
+  hosts: readonly HostRecord[],
+  reports: ReadonlyMap<string, Reported>,
+  deps: HostsDeps,
+): Promise<HostRow[]> {
+  // While Consul is away, those hosts count as not connected.
+  const elsewhere = new Set(deps.hub.hasPeers ? await deps.seenByOthers().catch(() => []) : []);
+  const statuses = hostStatuses({ epoch: state.epoch, hosts }, deps);
+  const since = new Map(deps.hub.statuses().map((one) => [one.host, one.since]));
+  const [workloads, calls] = [workloadsByHost(state), callsByHost(deps)];
+  return hosts.map((record, i): HostRow => {
+    const { name, addresses, labels = {} } = record;
+    const known = { name, addresses, labels, workloads: workloads.get(name) ?? [] };
+    const status = statuses[i] as HostStatus;
+    const { isConnected, agentVersion, ackedVersion: configVersion } = status;
+    if (!isConnected && elsewhere.has(name))
+      return { ...known, session: "elsewhere", health: "idle", problems: [] };
+    const reported = isConnected ? reports.get(name) : undefined;
+    const certificates = certificatesOfHost(record, reported, deps);
+    const absence = since.has(name) ? "away" : "unseen";
+    return {
+      ...{ ...known, agentVersion, configVersion, sinceMs: since.get(name) },
+      session: isConnected ? "connected" : absence,
+      calls: isConnected ? (calls.get(name) ?? { inbound: 0, outbound: 0 }) : undefined,
+      ...judged(status, reported, certificates, state.version),
+    };
+  });
+}
+
+function judged(
+  status: HostStatus,
+  reported: Reported | undefined,
+  certificates: readonly CertificateRow[],
+  version: number,
+): Pick<HostRow, "certificate" | "report" | "noReport" | "health" | "problems"> {
+  const report = reported?.ok ? reported.value : undefined;
+  const own = certificates.find(({ kind }) => kind === "host");
+  const late = (wanted: string, words: string): string[] =>
+    certificates.flatMap((one) =>
+      one.state === wanted ? `the certificate of ${one.name} ${words}` : [],
+    );
+  const failures = [...failuresOf(status, report), ...late("expired", "has expired")];
+  const warnings = [
+    ...late("overdue", "was not renewed in time"),
+    ...warningsOf(status, report, version),
+  ];
+  const otherwise = report === undefined ? "idle" : "ok";
+  return {
+    certificate: own && { notAfterMs: own.notAfterMs, state: own.state },
+    report: report && figuresOf(report),
+    noReport: reported?.ok === false ? reported.error : undefined,
+    health: failures.length > 0 ? "failing" : warnings.length > 0 ? "degraded" : otherwise,
+    problems: [...failures, ...warnings].map(withoutUrlSecrets),
+  };
+}
+
+const figuresOf = ({ problems: _, certificates: __, ...figures }: HostReport) => figures;
+
+function failuresOf(
+  { isConnected, nack, clockAheadMs }: HostStatus,
+  report?: HostReport,
+): string[] {
+  const isUnredirected = report?.redirect.isApplied === false && report.redirect.backend !== "none";
+  return [
+    !isConnected && "the agent is not connected: run `meshctl check` on the host",
+    isUnredirected && "the redirect rules are not applied: run `meshctl check` on the host",
+    nack !== undefined && `the agent refused version ${nack.version}: ${nack.reasons.join("; ")}`,
+    clockAheadMs !== undefined &&
+      `the host gets no traffic, because its clock is off by ${Math.round(clockAheadMs / 1_000)} s`,
+  ].filter((text) => text !== false);
+}
+
+function warningsOf(status: HostStatus, report: HostReport | undefined, version: number): string[] {
+  const { isConnected, ackedVersion = 0, nack, closed = [], copies = [], restless } = status;
+  const isBehind = isConnected && nack === undefined && ackedVersion < version;
+  return [
+    ...(report?.problems ?? []).map((text) => `the agent reports: ${text}`),
+    ...closed.map(
+      ({ document }) => `the agent cannot enforce all of ${document} and refuses more: upgrade it`,
+    ),
+    ...copies.map(({ address }) => `a copy of this machine at ${address} is refused`),
+    ...(restless ? [`the host keeps changing its address, last to ${restless.address}`] : []),
+    ...(isBehind ? [`the agent has not acknowledged version ${version} yet`] : []),
+  ];
+}
+
+function callsByHost({ edges, clock }: HostsDeps): ReadonlyMap<string, HostRow["calls"]> {
+  const window = windowBefore(clock.wallMs(), MINUTE_MS, EDGE_REPORT_INTERVAL_MS);
+  const calls = new Map<string, { inbound: number; outbound: number }>();
+  const sum = new Float64Array(FIELDS);
+  for (const record of edges.records) {
+    record.sum(sum.fill(0), window);
+    const own = calls.get(record.host) ?? { inbound: 0, outbound: 0 };
+    const count = (sum[FIELD.requests] ?? 0) + (sum[FIELD.opened] ?? 0);
+    own[record.facts.reporter === "source" ? "outbound" : "inbound"] += (count * 1_000) / MINUTE_MS;
+    calls.set(record.host, own);
+  }
+  return calls;
+}

@@ -1,0 +1,87 @@
+// The data of the dashboard's views of hosts, policies, certificates, changes and `explain`. Each needs a session. Every session has a
+// role, and the API gives the same data to every role (http/route-roles.ts).
+import { type Context, Hono } from "hono";
+import { getCookie } from "hono/cookie";
+import type { NamesPage } from "../../agent/api/page-views.ts";
+import { refuse } from "../http/answers.ts";
+import { answerBody } from "../http/explain.ts";
+import type { Bindings } from "../http/peer.ts";
+import { NO_FACTS } from "../push/mesh-facts.ts";
+import { certificatesPage } from "./certificates-view.ts";
+import { type ChangesDeps, changePage, changesPage } from "./changes-view.ts";
+import { explainPage, questionOf } from "./explain-view.ts";
+import { COOKIE, guarded } from "./guard.ts";
+import { type HostsDeps, hostPage, hostsPage } from "./hosts-view.ts";
+import { type PoliciesDeps, policiesPage, resourcePage } from "./policies-view.ts";
+import type { OperatorSessions } from "./sessions.ts";
+
+type ViewDeps = HostsDeps & PoliciesDeps & ChangesDeps & { readonly sessions: OperatorSessions };
+
+const VERSION = /^[1-9]\d{0,14}$/;
+
+export function viewRoutes(deps: ViewDeps) {
+  return new Hono<{ Bindings: Bindings }>()
+    .basePath("/dashboard/views")
+    .use(guarded, async (c, next) =>
+      (await deps.sessions.find(getCookie(c, COOKIE, "host"))) === undefined
+        ? refuse(c, 401, "not_logged_in", "log in with an operator's token")
+        : next(),
+    )
+    .get("/hosts", async (c) => send(c, await hostsPage(deps)))
+    .get("/host", async (c) =>
+      found(
+        c,
+        await hostPage(c.req.query("name") ?? "", deps),
+        "the mesh has no host of this name",
+      ),
+    )
+    .get("/certificates", async (c) => send(c, await certificatesPage(deps)))
+    .get("/policies", async (c) => send(c, await policiesPage(deps)))
+    .get("/resource", async (c) => {
+      const { kind = "", namespace = "", name = "" } = c.req.query();
+      const page = await resourcePage({ kind, namespace, name }, deps);
+      return found(c, page, "the mesh has no such resource");
+    })
+    .get("/changes", async (c) => {
+      const { text = "", before, all } = c.req.query();
+      if (before !== undefined && !VERSION.test(before))
+        return refuse(c, 400, "invalid_query", "before must be a version");
+      const question = { text, before: Number(before ?? Infinity), isAll: all === "1" };
+      return send(c, await changesPage(question, deps));
+    })
+    .get("/change", async (c) => {
+      const version = c.req.query("version") ?? "";
+      const page = VERSION.test(version) ? await changePage(Number(version), deps) : undefined;
+      return found(c, page, "the audit has no record of this version");
+    })
+    .get("/explain", (c) => {
+      const query = new URL(c.req.url).searchParams;
+      const question = questionOf(query);
+      if (!question.ok) return refuse(c, 400, "invalid_question", question.error);
+      const answer = answerBody(c, deps, question.value);
+      return answer.ok ? send(c, explainPage(answer.value, query)) : answer.error;
+    })
+    .get("/names", (c) => {
+      const { services, workloads } = deps.hub.latest?.facts ?? NO_FACTS;
+      const names = [
+        ...services.keys(),
+        ...[...workloads].map((one) => `${one.namespace}/${one.name}`),
+      ];
+      return send(c, { names } satisfies NamesPage);
+    });
+}
+
+const found = (c: Context, page: object | undefined, otherwise: string): Response =>
+  page === undefined ? refuse(c, 404, "not_found", otherwise) : send(c, page);
+
+/** Marks that reorder or break the text around them. JSON.stringify has escaped the other control characters. */
+const STEERING = /[\x7f-\x9f\u2028-\u202e\u2066-\u2069]/g;
+
+/** Writes those marks out as `\u202e`, so that a host's or author's text cannot pose as another. */
+function send(c: Context, page: object): Response {
+  const text = JSON.stringify(page).replace(
+    STEERING,
+    (mark) => `\\\\u${mark.charCodeAt(0).toString(16).padStart(4, "0")}`,
+  );
+  return c.body(text, 200, { "content-type": "application/json" });
+}

@@ -1,0 +1,59 @@
+// The values of resources that often hold secrets. The audit and the dashboard hide them by these rules.
+import type { ExplainStep } from "../../agent/api/explain.ts";
+import { isMapping } from "../../agent/api/metadata.ts";
+import { DRY_RUN } from "../../agent/api/policy-values.ts";
+import { HIDDEN_VALUE } from "../../agent/api/provider-headers.ts";
+
+export const HIDDEN = HIDDEN_VALUE;
+const SECRET_FIELD =
+  /^(?:headers|withoutHeaders|httpHeaders|initialMetadata|\w+HeaderModifier|includeAdditionalHeadersInCheck|queryParams|annotations|environmentVariables|directResponse|command|jwks)$/;
+const CONDITION_VALUES = /^(?:values|notValues)$/;
+
+/** A condition of an AuthorizationPolicy may compare a header with an API key. */
+export const isSecret = (name: string, holder: unknown): boolean =>
+  SECRET_FIELD.test(name) ||
+  (CONDITION_VALUES.test(name) &&
+    isMapping(holder) &&
+    String(holder["key"]).startsWith("request.headers"));
+
+/** True if a path such as `spec.http[0].headers` may lead to a secret. */
+export const isSecretPath = (path: string): boolean =>
+  path.split(/[.[]/).some((name) => SECRET_FIELD.test(name) || CONDITION_VALUES.test(name));
+
+/** A URL or a path in any field may carry a password, or a key in its query. */
+export const withoutUrlSecrets = (text: string): string =>
+  text.replace(/\/\/[^/@]*@/g, `//${HIDDEN}@`).replace(/\?[^?=]*=.*/s, `?${HIDDEN}`);
+
+/** Returns a copy of a JSON value with its secret texts hidden. Names of fields stay. A hidden text is marked if `earlier` has
+ *  another text in its place, so that a diff shows the change. */
+export function withoutSecrets(value: unknown, earlier?: unknown, isHidden = false): unknown {
+  if (typeof value === "string") {
+    const shown = isHidden ? HIDDEN : withoutUrlSecrets(value);
+    const isChanged = shown !== value && typeof earlier === "string" && earlier !== value;
+    return isChanged ? `${shown} (changed)` : shown;
+  }
+  if (Array.isArray(value))
+    return value.map((one, i) =>
+      withoutSecrets(one, Array.isArray(earlier) ? earlier[i] : undefined, isHidden),
+    );
+  if (!isMapping(value)) return value;
+  return Object.fromEntries(
+    Object.entries(value).map(([name, inner]) => {
+      const hides = name !== DRY_RUN && (isHidden || isSecret(name, value));
+      return [name, withoutSecrets(inner, isMapping(earlier) ? earlier[name] : undefined, hides)];
+    }),
+  );
+}
+
+/** Hides the values with which a step of an explanation compares a header. */
+export const withoutHeaderValues = (step: ExplainStep): ExplainStep => ({
+  ...step,
+  rules: step.rules.map((rule) => ({
+    ...rule,
+    clauses: rule.clauses.map((clause) =>
+      clause.path.includes(" of request.headers[")
+        ? { ...clause, has: clause.has.map(() => HIDDEN) }
+        : clause,
+    ),
+  })),
+});
