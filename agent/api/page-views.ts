@@ -181,7 +181,11 @@ export interface ExplainPage {
   readonly command: string;
 }
 
-/** GET names: suggestions for the form of `explain`. */
+/** GET names: for the search and the form of `explain`. It asks no agent. */
 export interface NamesPage {
+  /** Of services and workloads. */
   readonly names: readonly string[];
+  readonly hosts: readonly Pick<HostRow, "name" | "addresses">[];
+  /** All but the Workloads. */
+  readonly resources: readonly ResourceName[];
 }

@@ -7,6 +7,7 @@ import { refuse } from "../http/answers.ts";
 import { answerBody } from "../http/explain.ts";
 import type { Bindings } from "../http/peer.ts";
 import { NO_FACTS } from "../push/mesh-facts.ts";
+import { resourceNameOf } from "../push/resource-reach.ts";
 import { certificatesPage } from "./certificates-view.ts";
 import { type ChangesDeps, changePage, changesPage } from "./changes-view.ts";
 import { explainPage, questionOf } from "./explain-view.ts";
@@ -62,12 +63,17 @@ export function viewRoutes(deps: ViewDeps) {
       return answer.ok ? send(c, explainPage(answer.value, query)) : answer.error;
     })
     .get("/names", (c) => {
-      const { services, workloads } = deps.hub.latest?.facts ?? NO_FACTS;
+      const { services, workloads, resources: all } = deps.hub.latest?.facts ?? NO_FACTS;
       const names = [
         ...services.keys(),
         ...[...workloads].map((one) => `${one.namespace}/${one.name}`),
       ];
-      return send(c, { names } satisfies NamesPage);
+      const hosts = (deps.hub.latest?.hosts ?? []).map(({ name, addresses }) => ({
+        name,
+        addresses,
+      }));
+      const resources = all.filter(({ kind }) => kind !== "Workload").map(resourceNameOf);
+      return send(c, { names, hosts, resources } satisfies NamesPage);
     });
 }
 

@@ -16,6 +16,7 @@ import {
   refusedText,
   successText,
 } from "./format.ts";
+import { changeLink, placeLink } from "./parts.ts";
 import { recordingLink } from "./recordings.ts";
 import { Whys } from "./why.ts";
 
@@ -134,7 +135,12 @@ export class Detail {
         "ul",
         { class: "plain" },
         ...view.policies.map(({ kind, title }) =>
-          h("li", {}, h("span", { class: "kind" }, kind), h("span", { class: "mono" }, title)),
+          h(
+            "li",
+            {},
+            h("span", { class: "kind" }, kind),
+            h("span", { class: "mono" }, placeLink(kind, title)),
+          ),
         ),
       ),
       h("h3", {}, "Last changes"),
@@ -147,7 +153,7 @@ export class Detail {
               h(
                 "li",
                 {},
-                h("span", { class: "mono" }, what),
+                h("span", { class: "mono" }, changeLink({ version }, what)),
                 h(
                   "span",
                   { class: "notes" },

@@ -21,17 +21,20 @@ export async function get<T extends object>(
   signal?: AbortSignal,
 ): Promise<T | string> {
   try {
-    return await bodyOf<T>(await fetch(path, { signal: signal ?? null }));
+    return await bodyOf<T>(await fetch(path, { signal: signal ?? null }), true);
   } catch {
     return "The server does not answer.";
   }
 }
 
-async function bodyOf<T extends object>(answer: Response): Promise<T | string> {
+async function bodyOf<T extends object>(answer: Response, withNext = false): Promise<T | string> {
   if (answer.ok) return (await answer.json()) as T;
   // A reverse proxy answers its own errors in HTML.
-  const body = (await answer.json().catch(() => ({}))) as { error?: { message: string } };
-  return body.error?.message ?? `the server answered ${answer.status}`;
+  const body = (await answer.json().catch(() => ({}))) as {
+    error?: { message: string; next?: string };
+  };
+  const { message = `the server answered ${answer.status}`, next } = body.error ?? {};
+  return withNext && next !== undefined ? `${message}; ${next}` : message;
 }
 
 /** The answer, or the server's words when it refuses. */

@@ -1,0 +1,176 @@
+// The views of hosts, policies, explain, certificates and changes in Chromium, against a real server. Full tier, as dashboard.test.ts.
+// With IRONMESH_SCREENSHOTS=DIRECTORY it saves each view, wide and light, and on a phone and dark.
+import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import axe from "axe-core";
+import type { Page } from "playwright-core";
+import { type Browser, openBrowser } from "../support/browser.ts";
+import { meshctl } from "../support/cli-terminal.ts";
+import { type ReportingMesh, sample } from "../support/reporting-mesh.ts";
+import { addAbsentHosts, route, viewedMesh } from "../support/viewed-mesh.ts";
+
+setDefaultTimeout(180_000);
+const SCREENSHOTS = process.env["IRONMESH_SCREENSHOTS"];
+const directory = mkdtempSync(join(tmpdir(), "ironmesh-records-"));
+const env = { IRONMESH_CONFIG: join(directory, "contexts.json") };
+const run = (command: string) => meshctl(command.split(" ").slice(1), { env });
+let mesh: ReportingMesh;
+let browser: Browser;
+let page: Page;
+
+beforeAll(async () => {
+  mesh = await viewedMesh();
+  await mesh.steady({ vm1: [sample("cart", "orders")] });
+  const { url, caSha256, operatorTokenFile } = mesh.registry;
+  await run(`meshctl login ${url} --ca-sha256 ${caSha256} --token-file ${operatorTokenFile}`);
+  browser = await openBrowser(mesh.registry);
+  ({ page } = browser);
+  page.setDefaultTimeout(60_000);
+  await page.emulateMedia({ reducedMotion: "reduce" });
+  await page.goto(`${url}/dashboard/#/hosts`);
+  await page.fill("#token", mesh.operatorToken);
+  await page.click("button[type=submit]");
+});
+afterAll(async () => {
+  await browser.close();
+  await mesh.close();
+  rmSync(directory, { recursive: true });
+});
+
+const main = () => page.locator("main");
+const open = (title: string) => page.click(`nav a:text-is("${title}")`);
+const follow = (name: string | RegExp) => main().getByRole("link", { name }).first().click();
+const shows = (text: string) => main().getByText(text).filter({ visible: true }).first().waitFor();
+const column = (n: number) =>
+  page.locator(`main tbody tr:visible > :nth-child(${n})`).allInnerTexts();
+
+/** Checks that the view shows no secret, is accessible and fits a phone. */
+async function look(name: string): Promise<void> {
+  expect(await page.content()).not.toContain("s3cret");
+  if (await page.evaluate("typeof axe === 'undefined'")) await page.evaluate(axe.source);
+  const violations = await page.evaluate(
+    "axe.run({ preload: false }).then((all) => all.violations.map((one) => one.id + one.nodes[0].html))",
+  );
+  expect([name, violations]).toEqual([name, []]);
+  if (SCREENSHOTS) await page.screenshot({ path: `${SCREENSHOTS}/${name}.png` });
+  await page.setViewportSize({ width: 390, height: 1_100 });
+  await page.emulateMedia({ colorScheme: "dark" });
+  if (SCREENSHOTS) await page.screenshot({ path: `${SCREENSHOTS}/${name}-phone.png` });
+  const overflow = await main().evaluate((one) => one.scrollWidth - one.clientWidth);
+  expect([name, overflow]).toEqual([name, 0]);
+  await page.setViewportSize({ width: 1_440, height: 860 });
+  await page.emulateMedia({ colorScheme: "light" });
+}
+
+test("hosts: the troubled one comes first, and its address survives a reload and Back", async () => {
+  await shows("the redirect rules are not applied");
+  expect(await column(6)).toEqual(["not applied", "unknown", "declared, iptables"]);
+  await look("hosts");
+  await follow("vm2");
+  await page.reload();
+  await shows("<img src=x onerror=alert(1)>\\u202egnp");
+  expect([page.url().split("#")[1], await page.locator("main img").count()]).toEqual([
+    "/hosts?name=vm2",
+    0,
+  ]);
+  await look("host");
+  await page.goBack();
+  await main().getByRole("button", { name: "Agent" }).click();
+  expect(await column(3)).toEqual(["0.1.0", "1.9.0", "1.10.0"]);
+});
+
+test("certificates: those that need attention come first", async () => {
+  await open("Certificates");
+  await shows("renewal overdue");
+  expect((await column(5))[0]).not.toBe("valid");
+  await look("certificates");
+  await follow(/^root/);
+  await page.locator("main [aria-current]", { hasText: "root" }).waitFor();
+  expect(await column(2)).toEqual(["root"]);
+});
+
+test("policies: a typing error matches nothing, and a policy shows its text and author", async () => {
+  await open("Policies");
+  await shows("matches nothing");
+  await look("policies");
+  await follow("default/readers");
+  await shows("kind: AuthorizationPolicy");
+  expect(await main().locator(".facts").innerText()).toMatch(/admin[\s\S]*default\/orders/);
+  await look("policy");
+});
+
+test("the search finds a policy by its name and a host by its address", async () => {
+  for (const [text, heading] of [
+    ["typo", "AuthorizationPolicy default/typo"],
+    ["10.0.0.3", "vm3"],
+  ] as const) {
+    await page.fill("[role=combobox]", text);
+    await page.locator("[role=option]").first().waitFor();
+    await page.keyboard.press("Enter");
+    await main().getByRole("heading", { name: heading }).waitFor();
+  }
+});
+
+test("explain: the address holds the question without credentials, and the answer is the CLI's", async () => {
+  await open("Explain");
+  await page.click("main summary");
+  const question = {
+    from: "cart",
+    to: "orders",
+    header: "Authorization: Bearer s3cret",
+    method: "POST",
+  };
+  for (const [name, value] of Object.entries(question))
+    await page.fill(`main [name=${name}]`, value);
+  await page.keyboard.press("Enter");
+  await shows("To admit it");
+  expect(page.url()).toEndWith(
+    "#/explain?from=cart&to=orders&method=POST&header=Authorization%3D%28hidden%29",
+  );
+  await look("explain");
+  await page.goto(page.url().split("&header")[0] ?? "");
+  await page.reload();
+  const command = await page.getByLabel("The same question for a shell").innerText();
+  const { out } = await run(command);
+  const shown = await page.locator(".verdict").innerText();
+  const lines = out.split("\n").filter((line) => /^ {4}spec\.rules\[0\]/.test(line));
+  expect([out.split(" ")[0], lines.length]).toEqual(["DENIED", 1]);
+  for (const line of ["denied", out.split("\n")[1] ?? "", ...lines])
+    expect(shown).toContain(line.trim());
+  await page.fill("main [name=method]", "GET");
+  await shows("The question has changed.");
+  await page.keyboard.press("Enter");
+  await page.locator(".verdict .mark:text-is('allowed')").waitFor();
+});
+
+test("changes: the diff shows an update, and the shown command undoes it", async () => {
+  await mesh.apply([route("9s", "s3cret-2")]);
+  await open("Changes");
+  await shows("apply VirtualService default/orders");
+  await look("changes");
+  await follow(/^version/);
+  const command = await page.getByLabel("The command that undoes this change").innerText();
+  expect(await page.locator("main ins").last().textContent()).toMatch(/timeout: 9s$/);
+  await look("change");
+  expect((await run(command)).exitCode).toBe(0);
+  expect((await run("meshctl get vs orders -o yaml")).out).toMatch(
+    /timeout: 1s[\s\S]*s3cret-1|s3cret-1[\s\S]*timeout: 1s/,
+  );
+  await page.reload();
+  await shows("The resources are as they were before this change.");
+});
+
+test("with 1,000 hosts the page draws 50, and its filter searches all", async () => {
+  await page.goto("about:blank");
+  await addAbsentHosts(mesh, 997);
+  await page.goto(`${mesh.registry.url}/dashboard/#/hosts`);
+  await page.fill("#token", mesh.operatorToken);
+  await page.click("button[type=submit]");
+  await shows("1000 of 1000");
+  expect(await column(1)).toHaveLength(50);
+  await page.getByLabel("Filter hosts").fill("web-987");
+  expect(await column(1)).toEqual([expect.stringContaining("web-987")]);
+  expect(browser.complaints.filter((text) => !text.includes("401"))).toEqual([]);
+});
