@@ -147,6 +147,16 @@ describe("5 services", () => {
       await page.keyboard.press("ArrowDown");
       await page.keyboard.press("Enter");
       expect(await page.innerText(".detail h2")).toBe("catalog");
+      for (const [text, opened] of [
+        ["10.0.0.1", "#/hosts?name=shop-1"],
+        ["to-cart", "#/policies?resource=AuthorizationPolicy/default/to-cart"],
+      ] as const) {
+        await page.fill("[role=combobox]", text);
+        await page.waitForSelector("[role=option]");
+        await page.keyboard.press("Enter");
+        expect(address()).toBe(opened);
+        expect(await faultsOf(`5-found-${text}`)).toEqual([]);
+      }
     },
     TIMEOUT_MS,
   );

@@ -61,7 +61,7 @@ export function company(): Promise<Showcase> {
 async function start(calls: readonly Call[], minutes: number): Promise<Showcase> {
   const mesh = await ReportingMesh.start();
   const names = [...new Set(calls.flatMap(({ from, to }) => [from, to]))];
-  await mesh.apply(names.map(workloadOf));
+  await mesh.apply([...names.map(workloadOf), ...policiesOf(calls)]);
   const hosts = Map.groupBy(names, hostOf);
   for (const [i, [host, own]] of [...hosts].entries())
     await mesh.join(host, `10.0.0.${i + 1}`, ...own);
@@ -99,6 +99,20 @@ function workloadOf(title: string, i: number) {
     metadata: { name, namespace, labels: { app: name, version: "v1" } },
     spec: { hosts: [hostOf(title)], serviceAccount: name, process: { uid: 30_000 + i }, services },
   };
+}
+
+/** Each called service admits the callers that are not refused. */
+function policiesOf(calls: readonly Call[]) {
+  const admitted = calls.filter(({ trouble }) => trouble !== "refused");
+  return [...Map.groupBy(admitted, ({ to }) => to)].map(([title, own]) => {
+    const [namespace, app] = title.split("/");
+    const principals = own.map(({ from }) => `${TRUST_DOMAIN}/ns/${from.replace("/", "/sa/")}`);
+    return {
+      ...{ apiVersion: "security.istio.io/v1", kind: "AuthorizationPolicy" },
+      metadata: { name: `to-${app}`, namespace },
+      spec: { selector: { matchLabels: { app } }, rules: [{ from: [{ source: { principals } }] }] },
+    };
+  });
 }
 
 function sampleOf(call: Call, minutesAgo: number, overMs: number): EdgeSample {

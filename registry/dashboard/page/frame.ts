@@ -68,7 +68,6 @@ export class Frame {
     const view = kind.open(closing.signal);
     this.#open = { kind, view, closing };
     for (const [one, element] of this.#links) element.ariaCurrent = one === kind ? "page" : null;
-    this.#links.get(kind)?.scrollIntoView({ block: "nearest", inline: "center" });
     setText(this.#heading, kind.title);
     this.#main.className = kind.about === undefined ? "full" : "view";
     const about = kind.about === undefined ? [] : [h("p", { class: "about" }, kind.about)];
