@@ -89,6 +89,16 @@ test("the host that made it is asked, under its certified name, and what policie
   expect(JSON.stringify(body.explanation)).not.toContain("default/told");
 });
 
+test("a host cannot make the server offer a block of addresses", async () => {
+  const answer = answerOf("vm1", await position());
+  const offered = async (address: string) => {
+    const body = await told({ ...answer, record: { ...answer.record, from: { address } } });
+    return JSON.stringify(body.explanation?.admit);
+  };
+  expect(await offered("192.0.2.1")).toContain('"ipBlocks":["192.0.2.1"]');
+  for (const block of ["0.0.0.0/0", "::/0"]) expect(await offered(block)).toBe("[]");
+});
+
 test("of an older version the host explains what held, and offers no edit; the server says what holds now", async () => {
   const { epoch, version } = await position();
   const body = await told(answerOf("vm1", { epoch, version: version - 1 }));

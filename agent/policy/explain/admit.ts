@@ -2,6 +2,7 @@
 // offered: a value that would be read as a pattern (`*`) is not, whoever sent it. A property test applies them and asks again.
 import { CHANGES_MAX, type PolicyChange } from "../../api/explain.ts";
 import { SYSTEM_NAMESPACE } from "../../api/spiffe.ts";
+import { ipFamily } from "../../base/ip-text.ts";
 import type {
   AuthorizationRule,
   AuthorizationRules,
@@ -155,7 +156,7 @@ function exclusionOf(
   const principal = principalOf(caller.identity);
   if (principal !== undefined)
     return isLiteral(principal) ? ["notPrincipals", principal] : undefined;
-  return caller.address === "" ? undefined : ["notIpBlocks", caller.address];
+  return isOneAddress(caller.address) ? ["notIpBlocks", caller.address] : undefined;
 }
 
 // ---- ALLOW: the rule that is one clause away, else a rule of its own
@@ -206,7 +207,7 @@ function byCaller(rule: AuthorizationRule, question: Question): Found | undefine
 function sourceOf(caller: Caller): readonly ["principals" | "ipBlocks", string] | undefined {
   const principal = principalOf(caller.identity);
   if (principal !== undefined) return isLiteral(principal) ? ["principals", principal] : undefined;
-  return caller.address === "" ? undefined : ["ipBlocks", caller.address];
+  return isOneAddress(caller.address) ? ["ipBlocks", caller.address] : undefined;
 }
 
 /** Everything but one list of one operation is. */
@@ -298,6 +299,9 @@ function operationOf(question: Question): object | undefined {
     ? undefined
     : { methods: [method], paths: [path], ...(question.wantsOwnRule === true ? { ports } : {}) };
 }
+
+/** A host reports the address, and a hostile one may report a block such as `0.0.0.0/0`. */
+const isOneAddress = (address: string): boolean => ipFamily(address) !== 0;
 
 /** Means itself and nothing else where policies take patterns (`*`, path templates). */
 const isLiteral = (value: string): boolean =>
