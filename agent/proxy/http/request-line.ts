@@ -1,6 +1,5 @@
 // Names a failed request for the flight recorder. The text is read only after the failure, from bytes that are there anyway.
 // So a successful request pays nothing for it.
-import { readLatin1 } from "../../base/bytes.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 
 export interface RequestLine {
@@ -23,7 +22,9 @@ export const lineOfHead = (head: RequestHead): RequestLine => ({
 
 /** bytes[start..end) begin with a head as this agent forwards it, so a route's rewrite shows. */
 export function lineOfBytes(bytes: Uint8Array, start: number, end: number): RequestLine {
-  const text = readLatin1(bytes, start, Math.min(end, start + READ_BYTES_MAX));
+  // readLatin1() would go byte by byte through a binary body, at each failure of a flood.
+  const length = Math.min(end - start, READ_BYTES_MAX);
+  const text = Buffer.from(bytes.buffer, bytes.byteOffset + start, length).toString("latin1");
   const [head = ""] = text.split("\r\n\r\n", 1);
   const [, method, path] = /^([^ ]+) ([^ ?]*)/.exec(head) ?? [];
   return { method, path, requestId: /\r\nx-request-id:[ \t]*([^\r]*)/i.exec(head)?.[1] };
