@@ -14,6 +14,8 @@ export interface HeldCall {
   readonly to: OriginalDestination;
   /** A program of this host calls. */
   readonly isLocal: boolean;
+  /** The user of that program, if the kernel names it. */
+  readonly uid?: number | undefined;
 }
 
 export type TellStanding = (standing: Standing) => void;

@@ -22,6 +22,7 @@ const VERDICT_HEAD = 2;
 const MARK = 3;
 const INDEV = 5;
 const PAYLOAD = 10;
+const UID = 16;
 /** Of a configuration's. */
 const COMMAND = 1;
 const PARAMS = 2;
@@ -31,6 +32,8 @@ const BIND = 1;
 const COPY_PACKET = 2;
 /** Full, or its reader too slow: packets go on as if there were no queue. */
 const FAIL_OPEN = 1;
+/** The kernel names the user of a local socket (Linux 3.14). */
+const WITH_UID = 8;
 
 const DROP = 0;
 const ACCEPT = 1;
@@ -94,8 +97,8 @@ export class HeldCalls implements Watcher {
     // struct nfqnl_msg_config_params is packed: 4 bytes and 1.
     return this.#ask(fd, [
       [PARAMS, [COPY_BYTES, COPY_PACKET << 24], 5],
-      [MASK, [FAIL_OPEN]],
-      [FLAGS, [FAIL_OPEN]],
+      [MASK, [FAIL_OPEN | WITH_UID]],
+      [FLAGS, [FAIL_OPEN | WITH_UID]],
     ]);
   }
 
@@ -146,6 +149,7 @@ export class HeldCalls implements Watcher {
     if (view.getUint16(RECEIVE_AT + 4, true) !== PACKET) return;
     let id: number | undefined;
     let isLocal = true;
+    let uid: number | undefined;
     let packet: PacketEnds | undefined;
     for (let at = RECEIVE_AT + HEADER_BYTES; at + 4 <= end; ) {
       const length = view.getUint16(at, true);
@@ -153,17 +157,18 @@ export class HeldCalls implements Watcher {
       if (length < 4) break;
       if (type === PACKET_HEAD) id = view.getUint32(at + 4);
       else if (type === INDEV) isLocal = false;
+      else if (type === UID) uid = view.getUint32(at + 4);
       else if (type === PAYLOAD)
         packet = readIpPacket(this.#loop.arena.bytes.subarray(at + 4, at + length));
       at += (length + 3) & ~3;
     }
-    if (id !== undefined) this.#take(id, packet, isLocal);
+    if (id !== undefined) this.#take(id, packet, { isLocal, uid: isLocal ? uid : undefined });
   }
 
-  #take(id: number, packet: PacketEnds | undefined, isLocal: boolean): void {
+  #take(id: number, packet: PacketEnds | undefined, caller: Omit<HeldCall, "from" | "to">): void {
     if (packet?.isFirst === false)
       this.#judge(packet, (isDropped) => this.#decide(id, isDropped ? "silent" : "up"));
-    else this.#hold(id, packet && { from: packet.from, to: packet.to, isLocal });
+    else this.#hold(id, packet && { from: packet.from, to: packet.to, ...caller });
   }
 
   #hold(id: number, call: HeldCall | undefined): void {

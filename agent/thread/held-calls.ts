@@ -1,8 +1,10 @@
 // The first data thread answers for servers while their callers wait in connect(). worker.ts loads this once it serves: until then calls are let in.
 import { ForgottenCalls, type ForgottenCallsDeps } from "../os/forgotten-calls.ts";
 import { HeldCalls } from "../os/held-calls.ts";
+import { uidOf } from "../os/host-facts.ts";
 import type { Loop } from "../os/loop.ts";
 import type { DataPlane } from "../proxy/data-plane.ts";
+import { reportFailedConnect } from "../proxy/failed-connect.ts";
 import { Standings } from "../proxy/standing.ts";
 
 export interface ThreadHeldCalls extends Pick<ForgottenCalls, "heard"> {
@@ -23,8 +25,10 @@ export function startHeldCalls(
     loop,
     (call, answer) =>
       standings.ask(call, (standing) => {
-        if (standing !== "up") failed(standing).add();
         answer(standing);
+        if (standing === "up") return;
+        failed(standing).add();
+        reportFailedConnect(plane, call, standing, localUid);
       }),
     (packet, tell) => forgotten.take(packet, tell),
     (code) =>
@@ -39,4 +43,13 @@ export function startHeldCalls(
       standings.close();
     },
   };
+}
+
+/** Undefined also if /etc/passwd cannot be read: the call then counts as the host's. */
+function localUid(user: string): number | undefined {
+  try {
+    return uidOf(user);
+  } catch {
+    return undefined;
+  }
 }
