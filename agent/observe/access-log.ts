@@ -72,6 +72,11 @@ export class AccessLog extends LineBatch {
     return this.mode !== "off" || this.listener?.isActive === true;
   }
 
+  /** False: nothing reads a call that succeeded. */
+  get wantsAll(): boolean {
+    return this.mode === "on" || this.listener?.isActive === true;
+  }
+
   /** Whether to report the end of a connection or flow. `DC`: its client reset it, which many do when they are done. */
   wantsEnd(flags: string, isRefused = false): boolean {
     return this.isOn || isRefused || (flags !== "-" && flags !== "DC");

@@ -1,11 +1,12 @@
 // Gives a request that carries none an x-request-id (a random UUID, RFC 9562). It is written into a template whose hexadecimal digits are
 // replaced in place: no strings, no allocation. Traces begin in proxy/telemetry/tracer.ts, and only where a Telemetry asks for them.
-import { bytesOf, readLatin1 } from "../base/bytes.ts";
+import { bytesOf } from "../base/bytes.ts";
 import type { Random } from "../base/clock.ts";
 
 const REQUEST_ID = "x-request-id: 00000000-0000-4000-8000-000000000000\r\n";
 const ID_AT = "x-request-id: ".length;
 const ID_END = REQUEST_ID.length - "\r\n".length;
+export const REQUEST_ID_CHARS = ID_END - ID_AT;
 
 const DIGITS = bytesOf("0123456789abcdef");
 
@@ -32,11 +33,6 @@ export class RequestIds {
     this.#write(4, ID_AT + 32);
     for (let i = 0; i < id.length; i++) out[at + i] = id[i] as number;
     return at + id.length;
-  }
-
-  /** The id that was written last. */
-  get last(): string {
-    return readLatin1(this.#field, ID_AT, ID_END);
   }
 
   #write(digits: number, at: number): void {

@@ -1,9 +1,11 @@
 // Access records in the words of Istio's JSON access log. What a record needs of a request head is taken when the head is
 // there, and only while the log is on.
 
+import { readLatin1 } from "../../base/bytes.ts";
 import type { Clock } from "../../base/clock.ts";
 import type { AccessRecord, LoggedCall } from "../../base/logged-call.ts";
 import type { Stream } from "../../base/net.ts";
+import { REQUEST_ID_CHARS } from "../../observe/request-id.ts";
 import { paramName } from "../../policy/tokens/token-places.ts";
 import type { RequestHead, ResponseHead } from "../../protocol/http1/head.ts";
 import type { Target } from "../upstream/http-upstream.ts";
@@ -16,8 +18,6 @@ import type { ForwardPlan } from "./traffic-plan.ts";
 export class RequestEntry {
   method = "";
   authority = "";
-  /** A request that came without an id has the one that it got here, as in the next hop's record. */
-  madeId: string | undefined;
   /** Of a sampled request. */
   traceId: string | undefined;
   /** When the head of the upstream's response came. */
@@ -25,6 +25,9 @@ export class RequestEntry {
   readonly request: KeptHead;
   response: KeptHead | undefined;
   #target = "";
+  /** A request that came without an id has the one that it got here, as in the next hop's record. */
+  readonly #madeId = new Uint8Array(REQUEST_ID_CHARS);
+  #hasMadeId = false;
 
   constructor(headersMax: number) {
     this.request = new KeptHead(headersMax);
@@ -34,10 +37,16 @@ export class RequestEntry {
     this.method = head.method;
     this.authority = head.authority;
     this.#target = head.target;
-    this.madeId = undefined;
+    this.#hasMadeId = false;
     this.answeredMs = undefined;
     this.request.keep(head);
     this.response?.clear();
+  }
+
+  /** Copies the bytes, because text would cost every request an allocation. */
+  keepMadeId(id: Uint8Array | undefined): void {
+    this.#hasMadeId = id !== undefined;
+    if (id !== undefined) this.#madeId.set(id);
   }
 
   keepResponse(head: ResponseHead): void {
@@ -50,7 +59,8 @@ export class RequestEntry {
   }
 
   get requestId(): string | undefined {
-    return this.request.joined("x-request-id") ?? this.madeId;
+    const made = this.#hasMadeId ? readLatin1(this.#madeId, 0, REQUEST_ID_CHARS) : undefined;
+    return this.request.joined("x-request-id") ?? made;
   }
 }
 

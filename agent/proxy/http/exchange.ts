@@ -241,7 +241,7 @@ export class Exchange implements Due, Asker {
       this.connection.refuse(FAILURES.head_too_long);
       return;
     }
-    if (this.entry !== undefined) this.entry.madeId = sender.madeId;
+    this.entry?.keepMadeId(sender.madeId);
     this.plan = plan;
     if (plan.version !== undefined) this.#counted.sent(plan.version, this.startMs);
     this.tries.steer(plan, head, this.connection.from);

@@ -40,8 +40,8 @@ export class HeadSender {
   }
 
   /** The x-request-id that the last request got here. Undefined: it came with one, or its route says otherwise. */
-  get madeId(): string | undefined {
-    return this.#hasMadeId ? this.#requestIds.last : undefined;
+  get madeId(): Uint8Array | undefined {
+    return this.#hasMadeId ? this.#requestIds.lastBytes : undefined;
   }
 
   /** Places the request's head, followed by bytes[headEnd..stop) as far as it fits; returns where that ends, or -1 when the head is
@@ -57,7 +57,7 @@ export class HeadSender {
     trace?: RequestTrace,
   ): number {
     const tail = this.#requestTail(head, identityFields, plan.request);
-    trace?.propagate(head, plan, tail, this.#hasMadeId ? this.#requestIds.lastBytes : undefined);
+    trace?.propagate(head, plan, tail, this.madeId);
     if (head.find(SCHEME_NAME) >= 0 && !takesScheme(plan)) head.drop(SCHEME_NAME);
     if (tail.isFull) return -1;
     const rewrite = plan.rewrite === undefined ? undefined : rewriteOf(plan.rewrite, plan, head);

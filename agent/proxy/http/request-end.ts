@@ -1,6 +1,6 @@
 // The end of every request, inbound and outbound. Only this file reports requests to metrics, traces, access log and flight recorder.
 import type { Stream } from "../../base/net.ts";
-import { EndedCall } from "./access-record.ts";
+import { EndedCall, isFailed } from "./access-record.ts";
 import type { Exchange } from "./exchange.ts";
 import type { HttpContext } from "./http-context.ts";
 import type { HttpRole } from "./http-role.ts";
@@ -31,7 +31,7 @@ export function endRequest(
     const labels = { stat_prefix: prefix, response_code: `${exchange.status}` };
     metrics.counter("ironmesh_route_requests_total", labels).add();
   }
-  if (named === undefined && !accessLog.isOn) return;
+  if (!accessLog.wantsAll && (named === undefined || !isFailed(exchange))) return;
   const durationMs = nowMs - exchange.startMs;
   accessLog.ended(new EndedCall(exchange, downstream, role, family.traffic, durationMs, clock));
 }
