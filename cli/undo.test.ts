@@ -104,6 +104,7 @@ test("a writer undoes only within its namespace, and the audit never shows the k
     ).status;
   await mesh.apply([policy("a", {}, "shop"), policy("b", {})]);
   expect([await undo(), await undo("?force=1")]).toEqual([403, 403]);
+  expect(await undo("?dryRun=1")).toBe(403);
   await mesh.apply([policy("c", {}, "shop")]);
   expect(await undo()).toBe(200);
   const gone = await view<ResourcePage>("resource?kind=AuthorizationPolicy&namespace=shop&name=c");

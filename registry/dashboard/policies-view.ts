@@ -38,8 +38,7 @@ interface Matched {
 /** Computed once for each version that a page asks about, and dropped with that version. */
 const MATCHED = new WeakMap<MeshFacts, Matched>();
 
-function matchedOf({ latest }: Hub): Matched {
-  const facts = latest?.facts ?? NO_FACTS;
+export function matchedOf(facts = NO_FACTS): Matched {
   const matched = MATCHED.get(facts) ?? { reach: new ResourceReach(facts), rows: new WeakMap() };
   MATCHED.set(facts, matched);
   return matched;
@@ -50,7 +49,7 @@ export async function policiesPage(deps: PoliciesDeps): Promise<PoliciesPage> {
     await deps.changes.read(),
     await deps.store.state(),
   ];
-  const [{ reach, rows }, authorOf] = [matchedOf(deps.hub), authors(changes)];
+  const [{ reach, rows }, authorOf] = [matchedOf(deps.hub.latest?.facts), authors(changes)];
   const policies = resources.flatMap((stored) => {
     const { document } = stored;
     const row = rows.has(document) ? rows.get(document) : rowOf(document, reach.of(document));
@@ -112,7 +111,7 @@ export async function resourcePage(
   );
   const stored = {
     ...{ ...resourceText(document), effect: effectOf(document), warnings },
-    reach: matchedOf(deps.hub).reach.of(document),
+    reach: matchedOf(deps.hub.latest?.facts).reach.of(document),
     author: authors(all)(found),
   };
   return { ...history, stored };

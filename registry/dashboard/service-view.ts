@@ -14,6 +14,7 @@ import { HostBook, meshHost, wildcardHolds } from "../../agent/policy/hosts.ts";
 import { labelsHold } from "../../agent/policy/labels.ts";
 import type { MeshFacts } from "../push/mesh-facts.ts";
 import type { AuditRecord } from "../store/store.ts";
+import { matchedOf } from "./policies-view.ts";
 
 const CHANGES_MAX = 10;
 
@@ -85,6 +86,11 @@ function concerning(
         (namespace === rootNamespace || namespace === one.namespace) &&
         labelsHold(wanted, one.labels),
     );
+  const places = new Set(backing.map(({ namespace, name }) => `${namespace}/${name}`));
+  const reaches = (document: ResourceDocument): boolean => {
+    const { workloads = [] } = matchedOf(facts).reach.of(document) ?? {};
+    return workloads.some((one) => places.has(one));
+  };
   return (document) => {
     const { namespace } = document.metadata;
     switch (document.kind) {
@@ -98,10 +104,15 @@ function concerning(
         return names(readDestinationRule(document).host, namespace);
       case "ServiceEntry":
         return readServiceEntry(document).hosts.some((one) => names(one, namespace));
-      case "AuthorizationPolicy":
-        return selects(namespace, readAuthorizationPolicy(document).selector?.matchLabels ?? {});
-      case "PeerAuthentication":
-        return selects(namespace, readPeerAuthentication(document).selector?.matchLabels ?? {});
+      case "AuthorizationPolicy": {
+        const { selector, targetRefs } = readAuthorizationPolicy(document);
+        return targetRefs ? reaches(document) : selects(namespace, selector?.matchLabels ?? {});
+      }
+      case "PeerAuthentication": {
+        const { matchLabels } = readPeerAuthentication(document).selector ?? {};
+        // Agents ignore one with a selector in the root namespace.
+        return selects(namespace, matchLabels ?? {}) && (!matchLabels || reaches(document));
+      }
       default:
         return false;
     }

@@ -1,5 +1,6 @@
 // The data of the views of hosts, certificates, policies and `explain`, from a real server. cli/undo.test.ts covers the changes.
 import { afterAll, beforeAll, expect, test } from "bun:test";
+import type { ServiceView } from "../../agent/api/edges.ts";
 import type { ExplainAnswer } from "../../agent/api/explain.ts";
 import type {
   CertificatesPage,
@@ -135,6 +136,14 @@ test("policies and routes name their effect, their author and what they match", 
     tried: "dry run, not enforced: denies every call",
     typo: "allows no call; other calls need another ALLOW policy",
   });
+  const titles = async (name: string) =>
+    (await view<ServiceView>(`../service?host=${name}.default.mesh`)).body.policies.map(
+      ({ title }) => title,
+    );
+  expect(await titles("cart")).toContain("default/target");
+  for (const name of ["cart", "orders"])
+    expect(await titles(name)).not.toContain("istio-system/rooted");
+  expect(await titles("orders")).not.toContain("default/target");
   expect(new Set(policies.map(({ author }) => author?.who))).toEqual(new Set(["admin"]));
   expect((await resource("AuthorizationPolicy", "typo")).stored?.warnings.join()).toContain(
     "did you mean `app: orders`",

@@ -20,9 +20,9 @@ export const isSecret = (name: string, holder: unknown): boolean =>
 export const isSecretPath = (path: string): boolean =>
   path.split(/[.[]/).some((name) => SECRET_FIELD.test(name) || CONDITION_VALUES.test(name));
 
-/** A URL or a path in any field may carry a password, or a key in its query. */
+/** A URL or a path in any field may carry a password, or a key in its query. Both may contain `@`, so the query goes first. */
 export const withoutUrlSecrets = (text: string): string =>
-  text.replace(/\/\/[^/@]*@/g, `//${HIDDEN}@`).replace(/\?[^?=]*=.*/s, `?${HIDDEN}`);
+  text.replace(/\?[^?=]*=.*/s, `?${HIDDEN}`).replace(/\/\/[^/]*@/g, `//${HIDDEN}@`);
 
 /** Returns a copy of a JSON value with its secret texts hidden. Names of fields stay. A hidden text is marked if `earlier` has
  *  another text in its place, so that a diff shows the change. */

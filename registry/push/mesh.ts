@@ -152,7 +152,8 @@ export class Mesh {
         const remove = deleted.map(keyOf);
         const edits = editsOf(state, put, remove);
         const refused = refusedEdits(request.check, edits, state);
-        if (refused.length > 0 && !request.isDryRun)
+        // Warnings may quote the earlier resources of an undo, so its dry run needs the role too.
+        if (refused.length > 0 && (!request.isDryRun || request.undoes))
           return err({ code: "forbidden", problems: refused });
         const objections = objectionsTo(
           put.map(asSentToAgents),

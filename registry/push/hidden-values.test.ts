@@ -1,0 +1,43 @@
+import { expect, test } from "bun:test";
+import * as z from "zod";
+import { isMapping } from "../../agent/api/metadata.ts";
+import { SPEC_SCHEMAS } from "../../agent/api/parse-resource.ts";
+import { isSecret, withoutUrlSecrets } from "./hidden-values.ts";
+
+const SECRET_LIKE =
+  /secret|token|passw|key|credential|header|cookie|bearer|env(?!oy)|body|inline|jwk|metadata|param|args|command/i;
+/** These fields hold names, paths of files or settings. A new field belongs here, or in SECRET_FIELD of hidden-values.ts. */
+const PUBLIC = `
+allowCredentials allowHeaders caCertCredentialName caCertCredentialNames cookie credentialName credentialNames
+environment exposeHeaders forwardOriginalToken fromCookies fromHeaders fromParams header headersToDownstreamOnAllow
+headersToDownstreamOnDeny headersToUpstreamOnAllow httpCookie httpHeaderName httpQueryParameterName
+includeRequestBodyInCheck includeRequestHeadersInCheck jwksUri jwks_uri key metadata outputClaimToHeaders
+outputPayloadToHeader privateKey
+`;
+
+/** The names of the fields that are not hidden, and not inside a hidden one. */
+function* shownNames(schema: unknown): Iterable<string> {
+  if (typeof schema !== "object" || schema === null) return;
+  for (const [keyword, inner] of Object.entries(schema)) {
+    if (keyword !== "properties" || !isMapping(inner)) yield* shownNames(inner);
+    else
+      for (const [name, field] of Object.entries(inner))
+        if (!isSecret(name, {})) yield* [name, ...shownNames(field)];
+  }
+}
+
+test("each field with a name like a secret's is hidden, or was judged public", () => {
+  const names = Object.values(SPEC_SCHEMAS).flatMap((schema) => [
+    ...shownNames(z.toJSONSchema(schema, { io: "input", unrepresentable: "any" })),
+  ]);
+  const suspects = [...new Set(names)].filter((name) => SECRET_LIKE.test(name));
+  expect(suspects.sort()).toEqual(PUBLIC.trim().split(/\s+/));
+});
+
+test.each([
+  ["https://idp?user=a@b.example&key=s3cret", "https://idp?(hidden)"],
+  ["https://ann:p@s3cret@idp/keys", "https://(hidden)@idp/keys"],
+  ["https://ann:s3cret@idp/a@b?key=s3cret", "https://(hidden)@idp/a@b?(hidden)"],
+])("an @ in %s uncovers no secret", (url, shown) => {
+  expect(withoutUrlSecrets(url)).toBe(shown);
+});
