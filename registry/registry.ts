@@ -54,6 +54,7 @@ import { Mesh } from "./push/mesh.ts";
 import { NO_FACTS } from "./push/mesh-facts.ts";
 import { Recordings } from "./push/recordings.ts";
 import { RolloutKeeper } from "./push/rollout-keeper.ts";
+import { readSeries, writeSeries } from "./push/series-file.ts";
 import { ServerPresence } from "./push/server-presence.ts";
 import { StepKeeper } from "./push/step-keeper.ts";
 import { TrafficSeries } from "./push/traffic-series.ts";
@@ -140,7 +141,11 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     writePrivateFile(join(config.stateDir, "ca-sha256"), `${issuer.caSha256}\n`);
     const signer = new ServerSigner();
     const edges = new EdgeHistory({ clock, log });
-    const series = new TrafficSeries({ clock, edges, facts: () => hub.latest?.facts ?? NO_FACTS });
+    const seriesFile = join(config.stateDir, "traffic-series");
+    const series = new TrafficSeries(
+      { clock, edges, facts: () => hub.latest?.facts ?? NO_FACTS },
+      readSeries(seriesFile, log),
+    );
     let gossip: GossipSession | undefined;
     const vault = new Vault(issuer.vaultKey);
     let rollouts: RolloutKeeper | undefined;
@@ -349,6 +354,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         await catalogLink?.end();
         keys.cancel();
         gossip?.stop();
+        writeSeries(seriesFile, series.saved(), log);
         hub.close();
         await listener.close();
         await store.close();

@@ -17,7 +17,7 @@ export interface SeriesView {
   /** The start of the first step. The unfinished step is left out. */
   readonly fromMs: number;
   readonly stepMs: number;
-  /** The start of this server. Earlier steps are null. */
+  /** When this server began to count. Earlier steps are null. */
   readonly sinceMs: number;
   /** False: the server keeps no series for this service, because all places are taken. */
   readonly isKept: boolean;

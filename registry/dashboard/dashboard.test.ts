@@ -297,6 +297,22 @@ describe("watching", () => {
     expect(watcher.views).toEqual([]);
   });
 
+  test("a resting page gets fewer pushes, and the next one as soon as it wakes", async () => {
+    const { cookie, csrf } = session;
+    const resting = new Watcher({ csrf, window: 60, resting: true }, { cookie, origin });
+    await resting.until(() => true);
+    const busy = watch();
+    await busy.until(() => true);
+    for (const window of [300, 900]) {
+      busy.socket.send(JSON.stringify({ window }));
+      await busy.until(({ graph }) => graph.windowSeconds === window);
+    }
+    expect(resting.views.length).toBeLessThan(busy.views.length);
+    resting.socket.send(JSON.stringify({ window: 300 }));
+    await resting.until(({ graph }) => graph.windowSeconds === 300);
+    for (const { socket } of [resting, busy]) socket.close();
+  });
+
   test("ends with the session", async () => {
     const watcher = watch();
     await watcher.until(() => true);
@@ -405,4 +421,18 @@ describe("a service", () => {
       (await ask("GET", "/dashboard/service?host=ghost.default.mesh", { cookie })).status,
     ).toBe(404);
   });
+});
+
+test("the time series survive a restart of the server", async () => {
+  const since = async (): Promise<number> => {
+    const { cookie } = await loggedIn();
+    return JSON.parse((await ask("GET", "/dashboard/series?range=day", { cookie })).text).sinceMs;
+  };
+  const before = await since();
+  expect(before).toBeGreaterThan(0);
+  const { atMs } = (await mesh.ask<{ atMs: number }>("GET", "/v1/graph")).body;
+  await mesh.registry.close();
+  mesh.jump(Date.now() - atMs); // Earlier tests moved the clock, and the new certificate must be valid now.
+  await mesh.restart();
+  expect(await since()).toBe(before);
 });

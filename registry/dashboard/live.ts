@@ -17,6 +17,8 @@ import type { OperatorSessions } from "./sessions.ts";
 
 const LIVE_PATH = "/dashboard/live";
 export const LIVE_INTERVAL_MS = 2_000;
+/** A page that shows only the bar, or is hidden, skips this many pushes after each one that it gets. */
+const RESTING_SKIPS = 4;
 /** Open pages; one more is told to try later. */
 export const LIVE_MAX = 64;
 /** The page is no list of all: `meshctl rollout status` is. */
@@ -47,6 +49,8 @@ interface Viewer {
   readonly csrf: string;
   /** Undefined until the page has shown its CSRF word. */
   windowSeconds: number | undefined;
+  isResting?: boolean;
+  skips: number;
 }
 
 export class Live {
@@ -91,7 +95,7 @@ export class Live {
     if (this.#viewers.size >= LIVE_MAX) return refuse(socket, "503 Service Unavailable");
     if (socket.destroyed) return;
     this.#server.handleUpgrade(request, socket, head, (ws) =>
-      this.#serve({ ws, secret, csrf: session.csrf, windowSeconds: undefined }),
+      this.#serve({ ws, secret, csrf: session.csrf, windowSeconds: undefined, skips: 0 }),
     );
   }
 
@@ -104,6 +108,8 @@ export class Live {
       if (viewer.windowSeconds === undefined && !areEqualTexts(viewer.csrf, asked.csrf))
         return ws.close(LIVE_CLOSE.stranger, "not this server's page");
       viewer.windowSeconds = asked.windowSeconds;
+      viewer.isResting = asked.isResting;
+      viewer.skips = 0;
       this.#pushSoon(0);
     });
     const opening = this.#deps.timers.after(OPENING_MS, () => {
@@ -148,6 +154,8 @@ export class Live {
         continue;
       }
       if (windowSeconds === undefined || ws.bufferedAmount > UNSENT_BYTES_MAX) continue;
+      if (viewer.skips-- > 0) continue;
+      viewer.skips = viewer.isResting ? RESTING_SKIPS : 0;
       const text =
         texts.get(windowSeconds) ??
         JSON.stringify({ graph: graph(windowSeconds), mesh, rollouts } satisfies LiveView);
@@ -157,16 +165,17 @@ export class Live {
   }
 }
 
-/** `{"window": SECONDS}`, the first one with `"csrf": WORD`. */
+/** `{"window": SECONDS, "resting": BOOLEAN}`, the first one with `"csrf": WORD`. `resting` is optional. */
 function parseMessage(
   text: string,
-): { readonly windowSeconds: number; readonly csrf: string | undefined } | undefined {
+): { windowSeconds: number; isResting: boolean; csrf: string | undefined } | undefined {
   try {
-    const value = JSON.parse(text) as { readonly window?: unknown; readonly csrf?: unknown } | null;
-    if (typeof value?.window !== "number") return undefined;
-    const parsed = parseWindow(String(value.window));
-    const csrf = typeof value.csrf === "string" ? value.csrf : undefined;
-    return parsed.ok ? { windowSeconds: parsed.value, csrf } : undefined;
+    const value = JSON.parse(text) as { readonly [name: string]: unknown } | null;
+    if (typeof value?.["window"] !== "number") return undefined;
+    const parsed = parseWindow(String(value["window"]));
+    const csrf = typeof value["csrf"] === "string" ? value["csrf"] : undefined;
+    const isResting = value["resting"] === true;
+    return parsed.ok ? { windowSeconds: parsed.value, isResting, csrf } : undefined;
   } catch {
     return undefined; // not JSON
   }

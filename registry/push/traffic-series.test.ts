@@ -1,12 +1,17 @@
 // The time series on virtual time: what a step holds, what is unknown, and how much is kept.
-import { beforeEach, expect, test } from "bun:test";
+import { beforeEach, expect, spyOn, test } from "bun:test";
+import { mkdtempSync, rmSync, statSync, truncateSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { EDGES_FORMAT, type EdgeSample, UNKNOWN } from "../../agent/api/edges.ts";
 import type { SeriesRange } from "../../agent/api/series.ts";
 import { hostIdentity } from "../../agent/api/spiffe.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { sample, TRUST_DOMAIN } from "../../test/support/reporting-mesh.ts";
 import { EdgeHistory } from "./edge-history.ts";
+import { EdgeRecord } from "./edge-record.ts";
 import { MeshFacts } from "./mesh-facts.ts";
+import { readSeries, writeSeries } from "./series-file.ts";
 import { SERIES_BYTES, SERIES_MAX, TrafficSeries } from "./traffic-series.ts";
 
 const MINUTE_MS = 60_000;
@@ -120,6 +125,38 @@ test("a jump of the wall clock leaves a gap, and the series goes on after a jump
   jumpedMs = -365 * DAY_MS;
   minutes(3, { vm1: [call("vm1", "shop")] });
   expect(valuesOf("hour").requestsPerSecond.slice(-3)).toEqual([null, 10, 10]);
+});
+
+test("a flood of questions does not sum the history again", () => {
+  minutes(5, { vm1: [call("vm1", "shop")] });
+  valuesOf("day");
+  const sum = spyOn(EdgeRecord.prototype, "sum");
+  for (let i = 0; i < 20; i++) valuesOf("day");
+  const { length } = sum.mock.calls;
+  sum.mockRestore();
+  expect(length).toBe(0);
+});
+
+test("a restart keeps the series and leaves a gap; a bad file or disk is no error", () => {
+  const directory = mkdtempSync(join(tmpdir(), "ironmesh-series-"));
+  const path = join(directory, "series");
+  minutes(10, { vm1: [call("vm1", "shop"), call("vm1", "cart", { requests: 60 })] });
+  passedMs += MINUTE_MS;
+  writeSeries(path, series.saved(), SILENT_LOG);
+  passedMs += 4 * MINUTE_MS;
+  edges = new EdgeHistory({ clock, log: SILENT_LOG });
+  series = new TrafficSeries({ clock, edges, facts: () => facts }, readSeries(path, SILENT_LOG));
+  minutes(5, { vm1: [call("vm1", "shop")] });
+  const last = (name?: string) => valuesOf("day", name).requestsPerSecond.slice(-5);
+  expect(last("shop")).toEqual([null, 10, 10, null, 10]);
+  expect(last("cart")).toEqual([null, 1, 1, null, 0]);
+  expect(last()).toEqual([null, 11, 11, null, 10]);
+  for (const length of [statSync(path).size - 1, 100, 0]) {
+    truncateSync(path, length);
+    expect(readSeries(path, SILENT_LOG)).toBeUndefined();
+  }
+  rmSync(directory, { recursive: true });
+  writeSeries(path, series.saved(), SILENT_LOG);
 });
 
 test("a service beyond the bound is not kept, counts for the mesh, and inherits a deleted one's place", () => {

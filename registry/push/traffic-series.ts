@@ -27,7 +27,7 @@ const RINGS = {
   hour: { stepMs: MINUTE_MS, steps: 60, offset: 0 },
   day: { stepMs: 5 * MINUTE_MS, steps: 288, offset: 60 },
 } as const;
-const SLOTS = RINGS.hour.steps + RINGS.day.steps;
+export const SLOTS = RINGS.hour.steps + RINGS.day.steps;
 export const SERIES_BYTES = SLOTS * MEASURES.length * Float32Array.BYTES_PER_ELEMENT;
 const DAY_MS = RINGS.day.steps * RINGS.day.stepMs;
 /** A step is final when no report can reach back into it. */
@@ -40,6 +40,15 @@ interface Series {
   busyAtMs: number;
 }
 
+/** The state that outlives a restart. Times are the wall clock's. */
+export interface SavedSeries {
+  readonly sinceMs: number;
+  readonly fullAtMs: number;
+  readonly stamps: readonly number[];
+  readonly mesh: Series;
+  readonly services: Map<string, Series>;
+}
+
 export interface TrafficSeriesDeps {
   readonly clock: Clock;
   readonly edges: EdgeHistory;
@@ -49,19 +58,26 @@ export interface TrafficSeriesDeps {
 export class TrafficSeries {
   readonly #deps: TrafficSeriesDeps;
   readonly #sinceMs: number;
-  readonly #mesh = newSeries();
-  readonly #services = new Map<string, Series>();
+  readonly #mesh: Series;
+  readonly #services: Map<string, Series>;
   /** The step that each slot holds, so that yesterday's slot never passes for today's. */
   readonly #stamps = new Float64Array(SLOTS).fill(-1);
   /** The first step that is not final. */
   readonly #next = { hour: 0, day: 0 };
   #offsetMs = Number.NEGATIVE_INFINITY;
-  #fullAtMs = Number.NEGATIVE_INFINITY;
+  /** The inputs of the last sums of the steps that are not final. */
+  readonly #drafted = new Map<SeriesRange, { tick: number; facts: WeakRef<MeshFacts> }>();
+  /** When a service last found no place. */
+  #fullAtMs: number;
   #heardAtMs = Number.NEGATIVE_INFINITY;
 
-  constructor(deps: TrafficSeriesDeps) {
+  constructor(deps: TrafficSeriesDeps, saved?: SavedSeries) {
     this.#deps = deps;
-    this.#sinceMs = deps.clock.wallMs();
+    this.#sinceMs = Math.min(deps.clock.wallMs(), saved?.sinceMs ?? Number.POSITIVE_INFINITY);
+    this.#fullAtMs = saved?.fullAtMs ?? 0;
+    this.#mesh = saved?.mesh ?? newSeries();
+    this.#services = saved?.services ?? new Map();
+    this.#stamps.set(saved?.stamps ?? []);
     this.#catchUp();
   }
 
@@ -73,8 +89,7 @@ export class TrafficSeries {
   /** `service`: a canonical host, or undefined for the whole mesh. */
   view(range: SeriesRange, service: string | undefined): SeriesView {
     const { stepMs, steps } = RINGS[range];
-    const end = Math.floor((this.#catchUp() - EDGE_REPORT_INTERVAL_MS) / stepMs);
-    for (let step = this.#next[range]; step < end; step++) this.#write(range, step);
+    const end = this.#draft(range);
     const series = service === undefined ? this.#mesh : this.#services.get(service);
     const isKept = series !== undefined || this.#services.size < SERIES_MAX;
     const { numbers } = series ?? newSeries();
@@ -90,6 +105,25 @@ export class TrafficSeries {
     const values: SeriesView["values"] = Object.fromEntries(columns);
     const fromMs = (end - steps) * stepMs;
     return { fromMs, stepMs, sinceMs: this.#sinceMs, isKept, values };
+  }
+
+  /** Every step that has ended. The result shares this object's arrays. */
+  saved(): SavedSeries {
+    for (const range of RANGES) this.#draft(range);
+    const [sinceMs, fullAtMs, stamps] = [this.#sinceMs, this.#fullAtMs, [...this.#stamps]];
+    return { sinceMs, fullAtMs, stamps, mesh: this.#mesh, services: this.#services };
+  }
+
+  /** Writes the steps that have ended but are not final, and returns the open step. A flood of questions sums them only once a report interval. */
+  #draft(range: SeriesRange): number {
+    const nowMs = this.#catchUp();
+    const end = Math.floor((nowMs - EDGE_REPORT_INTERVAL_MS) / RINGS[range].stepMs);
+    const [tick, facts] = [Math.floor(nowMs / EDGE_REPORT_INTERVAL_MS), this.#deps.facts()];
+    const last = this.#drafted.get(range);
+    if (last?.tick === tick && last.facts.deref() === facts) return end;
+    this.#drafted.set(range, { tick, facts: new WeakRef(facts) });
+    for (let step = this.#next[range]; step < end; step++) this.#write(range, step);
+    return end;
   }
 
   /** Makes every step final that can be, and returns the wall clock. */
@@ -141,7 +175,7 @@ export class TrafficSeries {
   /** Only declared services get a place, so a host cannot fill the places with invented names. */
   #admit(host: string, facts: MeshFacts): Series | undefined {
     if (!facts.services.has(host)) return undefined;
-    const nowMs = this.#deps.clock.nowMs();
+    const nowMs = this.#deps.clock.wallMs();
     if (this.#services.size >= SERIES_MAX) {
       this.#fullAtMs = nowMs;
       return undefined;

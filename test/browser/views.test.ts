@@ -192,7 +192,7 @@ describe("5 services", () => {
       const errors = page.locator(".chart", { hasText: "Errors" });
       await errors.locator("canvas").waitFor();
       expect(await errors.locator(".notes").innerText()).toMatch(/^Highest: failed 20(\.\d)? % at/);
-      expect(await page.innerText(".kept")).toContain("This server started at");
+      expect(await page.innerText(".kept")).toContain("This server began to count at");
       const { x = 0, y = 0, width = 0 } = (await errors.locator(".u-over").boundingBox()) ?? {};
       await page.mouse.move(x + 0.1 * width, y + 20);
       await page.mouse.down();
@@ -270,6 +270,17 @@ describe("300 services", () => {
       await page.reload();
       await page.waitForSelector(".endpoints");
       expect(await cards()).toContain("search-api");
+    },
+    TIMEOUT_MS,
+  );
+
+  test(
+    "an exact address comes before longer ones",
+    async () => {
+      await page.fill("[role=combobox]", "10.0.0.1");
+      await page.waitForSelector(".results :text-is('4 found')");
+      await page.keyboard.press("Enter");
+      expect(address()).toBe("#/hosts?name=web-1");
     },
     TIMEOUT_MS,
   );

@@ -1,6 +1,7 @@
 // Parts that the views of recordings and of refused calls share.
 import type { HostGap } from "../../../agent/api/recordings.ts";
 import { type Child, h } from "./dom.ts";
+import { withCode } from "./parts.ts";
 
 const times = new Intl.DateTimeFormat("en", {
   ...{ month: "short", day: "numeric", hourCycle: "h23" },
@@ -14,7 +15,7 @@ export const twoLines = (first: Child, second: Child): HTMLElement =>
   h("span", { class: "two-lines" }, first, second && h("span", { class: "notes" }, second));
 
 /** Something is missing, or needs care. */
-export const note = (text: string): HTMLElement => h("p", { class: "caution" }, text);
+export const note = (text: string): HTMLElement => h("p", { class: "caution" }, ...withCode(text));
 
 export const gapNotes = (gaps: readonly HostGap[]): HTMLElement[] =>
   gaps.map(({ host, error }) => note(`Calls of host ${host} may be missing: ${error}.`));

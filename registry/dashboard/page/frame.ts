@@ -57,9 +57,9 @@ export class Frame {
   route(): void {
     const { path, params } = currentAddress();
     const kind = VIEWS.find((one) => one.path === path) ?? UNKNOWN_VIEW;
-    this.#live.window = windowOf(params);
     if (kind === this.#open?.kind) {
       this.#open.view.showParams?.(params);
+      this.#ask();
       return;
     }
     const before = this.#open;
@@ -82,7 +82,13 @@ export class Frame {
 
   /** A hidden tab updates only its title. */
   #showLive(): void {
+    this.#ask();
     if (this.#last !== undefined && !document.hidden) this.#open?.view.showLive?.(this.#last);
+  }
+
+  #ask(): void {
+    const isResting = document.hidden || this.#open?.view.showLive === undefined;
+    this.#live.ask(windowOf(currentAddress().params), isResting);
   }
 
   #known(): Found[] {
@@ -90,7 +96,7 @@ export class Frame {
     const nodes = (this.#last?.graph.nodes ?? []).map(({ id, name, kind, namespace }) => ({
       name,
       kind: namespace === "" ? `${kind} in the graph` : `${kind} in ${namespace}`,
-      also: id,
+      also: id.slice(id.indexOf("/") + 1),
       href: isOnGraph ? addressWith({ node: id, edge: undefined }) : addressOf("", { node: id }),
     }));
     const views = VIEWS.map(({ title, path }) => ({

@@ -8,6 +8,7 @@ import type {
 import { addressOf, go, link } from "./address.ts";
 import { facts, gapNotes, note, steady, timeText, twoLines } from "./call-parts.ts";
 import { type Child, h } from "./dom.ts";
+import { withCode } from "./parts.ts";
 import { Table } from "./table.ts";
 import { loadedView, type ViewKind } from "./view.ts";
 
@@ -135,7 +136,7 @@ function detailOf(page: RefusalPage): HTMLElement {
           "The caller chose this request. Admit it only if you expect it.",
         ),
     ...edits.map(editOf),
-    ...notes.map((text) => h("p", { class: "notes" }, `Note: ${text}.`)),
+    ...notes.map((text) => h("p", { class: "notes" }, ...withCode(`Note: ${text}.`))),
   );
 }
 

@@ -13,12 +13,15 @@ export interface SearchDeps {
   onText(text: string): void;
 }
 
-/** Exact names first, then names that begin with the text. Every word must occur; case is ignored. */
+/** Exact names first, then exact host names and addresses, then names that begin with the text. Every word must occur; case is ignored. */
 function matching(all: readonly Found[], text: string): Found[] {
   const words = text.split(/\s+/);
-  const rank = ({ name }: Found): number => {
+  const rank = ({ name, also = "" }: Found): number => {
     const lower = name.toLowerCase();
-    return [lower === text, lower.startsWith(text), lower.includes(text), true].indexOf(true);
+    const isAlias = also.toLowerCase().split(" ").includes(text);
+    return [lower === text, isAlias, lower.startsWith(text), lower.includes(text), true].indexOf(
+      true,
+    );
   };
   return all
     .filter(({ name, kind, also }) => {

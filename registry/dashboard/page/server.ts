@@ -76,30 +76,30 @@ export interface LiveEvents {
 
 const RETRY_MIN_MS = 500;
 const RETRY_MAX_MS = 10_000;
-/** The server pushes every two seconds. A socket that is silent this long is dead, for example after a laptop slept. */
+/** The server pushes at least every ten seconds. A socket that is silent this long is dead, for example after a laptop slept. */
 const SILENCE_MAX_MS = 30_000;
 const LOGGED_OUT = 4401;
 
 export class Live {
   #csrf: string;
   readonly #events: LiveEvents;
-  #windowSeconds: number;
+  #wish: { readonly window: number; readonly resting: boolean };
   #socket: WebSocket | undefined;
   #retryMs = RETRY_MIN_MS;
   #isClosed = false;
 
   constructor({ csrf }: Session, windowSeconds: number, events: LiveEvents) {
     this.#csrf = csrf;
-    this.#windowSeconds = windowSeconds;
+    this.#wish = { window: windowSeconds, resting: false };
     this.#events = events;
     this.#connect();
   }
 
-  set window(seconds: number) {
-    if (seconds === this.#windowSeconds) return;
-    this.#windowSeconds = seconds;
-    if (this.#socket?.readyState === WebSocket.OPEN)
-      this.#socket.send(JSON.stringify({ window: seconds }));
+  /** `window`: in seconds. `resting`: the page shows no live figures, so the server pushes the graph less often. */
+  ask(window: number, resting: boolean): void {
+    if (window === this.#wish.window && resting === this.#wish.resting) return;
+    this.#wish = { window, resting };
+    if (this.#socket?.readyState === WebSocket.OPEN) this.#socket.send(JSON.stringify(this.#wish));
   }
 
   close(): void {
@@ -111,7 +111,7 @@ export class Live {
     const socket = new WebSocket(`wss://${location.host}/dashboard/live`);
     this.#socket = socket;
     socket.addEventListener("open", () =>
-      socket.send(JSON.stringify({ csrf: this.#csrf, window: this.#windowSeconds })),
+      socket.send(JSON.stringify({ csrf: this.#csrf, ...this.#wish })),
     );
     const ended = new AbortController();
     const { signal } = ended;

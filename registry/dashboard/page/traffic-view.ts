@@ -135,15 +135,18 @@ class Traffic implements View {
   }
 }
 
-function keptText({ isKept, sinceMs, fromMs, stepMs }: SeriesView, isOutside: boolean): string {
+function keptText(series: SeriesView, isOutside: boolean): string {
+  const { isKept, sinceMs, fromMs, stepMs, values } = series;
   if (!isKept)
     return "The server has no room for the series of this service. It counts for the mesh.";
   const zone = new Intl.DateTimeFormat("en").resolvedOptions().timeZone;
   return [
     isOutside && "The times of this link are outside the range that the server keeps.",
+    values.requestsPerSecond.every((value) => value === null) &&
+      `The first point appears within ${(2 * stepMs) / 60_000} min.`,
     `One point is ${stepMs / 60_000} min. Times are in ${zone}.`,
     sinceMs > fromMs &&
-      `This server started at ${clockText(sinceMs / 1_000)} and keeps nothing older.`,
+      `This server began to count at ${clockText(sinceMs / 1_000)} and keeps nothing older.`,
   ]
     .filter(Boolean)
     .join(" ");
