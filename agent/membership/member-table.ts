@@ -85,28 +85,29 @@ export class MemberTable {
     return this.#members.values();
   }
 
-  /** Takes the server's list. Returns the records of members that are gone or were replaced. */
-  replace(roster: Roster): Member[] {
+  /** Takes the server's list. `gone`: records of members that were removed or replaced. `moved`: those with a new address. */
+  replace(roster: Roster): { gone: Member[]; moved: Member[] } {
     const hasSelf = roster.get(this.self) === undefined ? 0 : 1;
     this.#roster = roster;
     this.size = roster.size - hasSelf;
     this.#firstAt = roster.indexOf(this.self) + hasSelf;
     const gone: Member[] = [];
+    const moved: Member[] = [];
     for (const member of this.#members.values()) {
       const listed = roster.get(member.name);
-      if (listed !== undefined && isSameGeneration(member, listed)) member.moveTo(listed);
-      else gone.push(member);
+      if (listed === undefined || !isSameGeneration(member, listed)) gone.push(member);
+      else if (member.moveTo(listed)) moved.push(member);
     }
     for (const member of gone) this.#drop(member);
     this.#ring = [];
     if (this.isLarge) this.round ||= 1; // Greetings replace the first round.
-    if (this.isSparse) return gone;
+    if (this.isSparse) return { gone, moved };
     for (let step = 0; step < this.size; step++) {
       const member = this.#at(step);
       if (this.isLarge) this.#greetOnce(member);
     }
     this.#shuffle();
-    return gone;
+    return { gone, moved };
   }
 
   /** Of a sparse table: chooses the near contacts again. True: they changed. */
@@ -167,6 +168,11 @@ export class MemberTable {
       if (member !== undefined && suits(member) && !found.includes(member)) found.push(member);
     }
     return found;
+  }
+
+  /** Of a dense table: some other member has neither answered yet nor failed to. */
+  awaitsAnswers(except: Member): boolean {
+    return this.#ring.some((one) => one !== except && !one.wasHeard && !one.isUnreachable);
   }
 
   /** To be called every few minutes. A sparse table drops records that hold no bad news and were not used for long. */

@@ -125,9 +125,10 @@ export class Member {
     };
   }
 
-  moveTo({ address, port, generation }: MemberAddress): void {
+  /** True: the address is new, so this member's own observations are cleared. */
+  moveTo({ address, port, generation }: MemberAddress): boolean {
     this.generation ??= generation;
-    if (address === this.address && port === this.port) return;
+    if (address === this.address && port === this.port) return false;
     this.address = address;
     this.port = port;
     this.heardMs = Number.NEGATIVE_INFINITY;
@@ -135,5 +136,6 @@ export class Member {
     this.isUnreachable = false;
     this.isLeaving = false;
     this.forgetThirds();
+    return true;
   }
 }

@@ -258,12 +258,15 @@ export class Prober {
 
   /** Each third has a nonce of its own, so that none can answer for the member, or for another third. */
   #askOthers(member: Member): void {
-    const { self: from, isSparse } = this.#deps.table;
+    const { table } = this.#deps;
+    const { self: from, isSparse } = table;
     // Contacts shift with the member list, so a sparse table cannot wait until it has heard them.
     const suits = (one: Member) =>
       one !== member && !one.isUnreachable && (isSparse ? !one.isGivenUp : one.wasHeard);
-    const thirds = this.#deps.table.sample(INDIRECT_MEMBERS, suits);
-    member.askedBy(thirds.length);
+    const thirds = table.sample(INDIRECT_MEMBERS, suits);
+    // A young member finds few thirds, because it has heard few. It must wait for a second witness.
+    const awaitsMore = thirds.length < INDIRECT_MEMBERS && table.awaitsAnswers(member);
+    member.askedBy(awaitsMore ? INDIRECT_MEMBERS : thirds.length);
     for (const third of thirds) {
       const nonce = this.#nonceFor(member, { third });
       this.#deps.say(third, { is: "ping_for_me", nonce, from, to: member.name });

@@ -128,7 +128,7 @@ export class Swim {
   setMembers(roster: Roster): string[] {
     const table = this.#table;
     const before = table.size;
-    const gone = table.replace(roster);
+    const { gone, moved } = table.replace(roster);
     for (const member of gone) {
       this.#queue.forget(member.name);
       this.#unchecked.delete(member);
@@ -136,6 +136,11 @@ export class Swim {
     const isAffected = !table.isSparse || table.findNear();
     if (isAffected || gone.some((one) => this.#neighbours.watches(one))) this.#neighboursChanged();
     if (!table.isLarge && (gone.length > 0 || table.size !== before)) this.#prober.hurry();
+    for (const member of moved) {
+      this.#seen(member);
+      // An accusation may hold at the new address too.
+      if ((member.known?.status ?? "alive") !== "alive") this.#check(member);
+    }
     return gone.map(({ name }) => name);
   }
 

@@ -1,0 +1,161 @@
+// One real member among scripted ones, on the paths that a fixed member list never takes: moves, removals and changes of the pool's size.
+import { expect, test } from "bun:test";
+import { SeededRandom, type Timer } from "../../agent/base/clock.ts";
+import { type Claim, STATUSES } from "../../agent/membership/claim.ts";
+import { type Letter, readLetter, writeLetter } from "../../agent/membership/codec.ts";
+import { Keyring } from "../../agent/membership/keyring.ts";
+import { type MemberAddress, Roster } from "../../agent/membership/roster.ts";
+import { Swim } from "../../agent/membership/swim.ts";
+import { VirtualClock } from "../support/virtual-clock.ts";
+
+const SELF = "self";
+const listOf = (others: number, address = "10.0.0.1"): MemberAddress[] =>
+  Array.from({ length: others }, (_, i) => ({ name: `vm-${i}`, address, port: 1 }));
+
+class LoneMember {
+  readonly clock = new VirtualClock();
+  readonly random: SeededRandom;
+  readonly swim: Swim;
+  /** These answer neither this member nor its thirds. */
+  readonly dead = new Set<string>();
+  /** These answer only the thirds. */
+  readonly walled = new Set<string>();
+  /** As thirds, these report every member as silent. */
+  readonly liars = new Set<string>();
+  /** As the member reported it. */
+  readonly lowered = new Set<string>();
+  readonly timers = new Set<object>();
+  readonly pinged: string[] = [];
+
+  constructor(seed: number, others: number) {
+    const { clock } = this;
+    const random = new SeededRandom(seed);
+    const randomBytes = (length: number) => Uint8Array.from({ length }, () => random.int32());
+    const same = (bytes: Uint8Array): Uint8Array => bytes;
+    this.random = random;
+    this.swim = new Swim(
+      { name: SELF },
+      {
+        ...{ clock, random, randomBytes },
+        timers: { after: (ms, task) => this.#after(ms, task) },
+        keyring: Object.assign(new Keyring([], randomBytes), { seal: same, open: same }),
+        heartbeats: {
+          portFor: () => 1,
+          follow: ({ awaited }) => {
+            for (const { name } of awaited) clock.after(5, () => this.swim.heartbeatHeard(name));
+          },
+          isNeighbour: () => true,
+        },
+        net: {
+          send: ({ name }, bytes) => {
+            const answer = this.#answer(name, bytes);
+            if (answer !== undefined) clock.after(1, () => this.swim.receive(answer));
+          },
+          ask: ({ name }, bytes, told) => clock.after(1, () => told(this.#answer(name, bytes))),
+        },
+        isCalled: (name) => !name.endsWith("7"),
+        onChange: ({ name, isDown }) => this.lowered[isDown ? "add" : "delete"](name),
+        onOwnClock() {},
+      },
+    );
+    this.list(listOf(others));
+    this.swim.start();
+  }
+
+  list(others: readonly MemberAddress[]): void {
+    const roster = Roster.of([...others, { name: SELF, address: "10.0.0.9", port: 1 }]);
+    for (const name of this.swim.setMembers(roster)) this.lowered.delete(name);
+  }
+
+  hear(claim: Claim): void {
+    this.swim.receive(writeLetter({ message: { is: "gossip", from: claim.by }, claims: [claim] }));
+  }
+
+  /** As `meshctl members` shows it. */
+  get down(): Set<string> {
+    return new Set(this.swim.members.flatMap(({ name, isDown }) => (isDown ? name : [])));
+  }
+
+  #after(ms: number, task: () => void): Timer {
+    const timer = this.clock.after(ms, () => this.timers.delete(timer) && task());
+    this.timers.add(timer);
+    return { cancel: () => void this.timers.delete(timer) };
+  }
+
+  #answer(from: string, bytes: Uint8Array): Uint8Array | undefined {
+    const { message } = readLetter(bytes) as Letter;
+    if (message.is === "ping") this.pinged.push(from);
+    if (this.dead.has(from) || this.walled.has(from)) return undefined;
+    const say = (answer: Letter["message"]) => writeLetter({ message: answer, claims: [] });
+    if (message.is === "exchange") return say({ is: "exchange", from });
+    if (message.is === "ping")
+      return say({ is: "ack", nonce: message.nonce, from, isLeaving: false });
+    if (message.is !== "ping_for_me") return undefined;
+    const isMissed = this.dead.has(message.to) || this.liars.has(from);
+    return say({ ...message, is: isMissed ? "no_answer" : "relayed", from });
+  }
+}
+
+test.each([6, 100, 300])("among %d, a move ends a member's old state, and says so", (others) => {
+  const member = new LoneMember(1, others);
+  member.clock.pass(20_000);
+  const [back, gone] = [...new Set(member.pinged)] as [string, string];
+  const by = member.pinged.find((name) => name !== back && name !== gone) as string;
+  member.dead.add(back).add(gone);
+  for (const name of member.dead) member.hear({ name, status: "dead", incarnation: 0, by });
+  member.clock.pass(3_000);
+  expect(member.lowered).toEqual(member.dead);
+  member.dead.delete(back);
+  const moved = listOf(others, "10.0.0.2").filter(({ name }) => name === back || name === gone);
+  member.list([...listOf(others), ...moved]);
+  expect(member.lowered).toEqual(member.down);
+  member.clock.pass(3_000);
+  expect([member.lowered, member.down]).toEqual([member.dead, member.dead]);
+});
+
+test("a young member does not lower a host behind a firewall on the word of one liar", () => {
+  const fooled: number[] = [];
+  for (let seed = 1; seed <= 60; seed++) {
+    const member = new LoneMember(seed, 250);
+    const by = member.pinged[0] as string;
+    const name = by === "vm-0" ? "vm-1" : "vm-0";
+    member.liars.add(by);
+    member.walled.add(name);
+    member.hear({ name, status: "dead", incarnation: 0, by });
+    member.clock.pass(600);
+    if (member.lowered.size > 0) fooled.push(seed);
+  }
+  expect(fooled).toEqual([]);
+});
+
+test("a pool that grows and shrinks past 32 and 256 members amid rumours leaves no timers behind", () => {
+  const member = new LoneMember(Number(process.env["SEED"] ?? 1), 3);
+  const { swim, clock, random } = member;
+  const below = (count: number): number => Math.floor(random.unit() * count);
+  const sizes = [0, 1, 2, 32, 33, 256, 257, 400];
+  const anyName = (): string => `vm-${below(1 + swim.size)}`;
+  const accuse = (): void => {
+    const status = STATUSES[below(STATUSES.length)] as Claim["status"];
+    member.hear({ name: anyName(), status, incarnation: below(4), by: anyName() });
+  };
+  const steps = [
+    () => member.list(listOf(sizes[below(sizes.length)] as number, `10.0.0.${1 + below(2)}`)),
+    ...[accuse, accuse, accuse],
+    () => member.dead.add(anyName()),
+    () => swim.callsChanged(),
+    () => swim.heartbeatsMoved(),
+    () => swim.clockSet(),
+    () => swim.heartbeatMissed(anyName()),
+    () => clock.stall(below(1_000)),
+  ];
+  for (let i = 0; i < 600; i++) {
+    steps[below(steps.length)]?.();
+    clock.pass(below(100));
+    expect(member.lowered).toEqual(member.down);
+  }
+  // New names: the scripted members never refute, so their suspicions would last.
+  member.list(listOf(5).map((one) => ({ ...one, name: `new-${one.name}` })));
+  clock.pass(700_000);
+  expect(member.lowered.size).toBe(0);
+  expect(member.timers.size).toBe(2); // the next probe and the next exchange
+});
