@@ -75,6 +75,7 @@ class FakeThread implements ThreadHandle {
   #untaken = 0;
   isStopped = false;
   ended: string | undefined;
+  exitDelayMs = 0;
 
   constructor(events: ThreadEvents) {
     this.events = events;
@@ -346,6 +347,21 @@ test("a thread that cannot be ended ends the agent", () => {
   expect(unable).toEqual([]);
   clock.pass(200);
   expect(unable).toEqual([expect.stringContaining("cannot be ended")]);
+});
+
+test.each([
+  ["waits behind a late timer", 0, 5_000],
+  ["comes after 8 s, as under Deno", 8_000, 8_000],
+])("a stalled thread is replaced if the news of its exit %s", (_, exitDelayMs, passedMs) => {
+  const { clock, unable, spawned, thread } = start(1);
+  thread(0).exitDelayMs = exitDelayMs;
+  thread(0).turn();
+  clock.until(() => thread(0).ended !== undefined);
+  if (exitDelayMs === 0) clock.stall(passedMs);
+  else clock.pass(passedMs);
+  thread(0).events.onExit("stalled");
+  clock.pass(5_000);
+  expect([unable, spawned.length]).toEqual([[], 2]);
 });
 
 test("threads that die again and again end the agent, with the last one's reason", () => {

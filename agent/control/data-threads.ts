@@ -39,6 +39,8 @@ import type {
 const FIRST = 0;
 /** A thread that is told to end and does not in this time cannot be replaced: the process ends. */
 const END_WITHIN_MS = 2_000;
+/** Timers run before messages are read, so the news of a thread's exit may still be waiting. */
+const LAST_LOOK_MS = 50;
 const LETS_GO_WITHIN_MS = 500;
 const TELLS_WITHIN_MS = 1_000;
 
@@ -118,13 +120,14 @@ export class DataThreads {
     thread.isEnding = true;
     thread.handle.end(`it stalled: no turn of its loop in ${(STILL_MAX * LOOK_EVERY_MS) / 1000} s`);
     thread.pulse.countCpuFrom(activityOf(thread));
-    this.#awaitEnd(thread);
+    this.#awaitEnd(thread, END_WITHIN_MS + (thread.handle.exitDelayMs ?? 0));
   }
 
-  #awaitEnd(thread: Thread): void {
-    this.#deps.timers.after(END_WITHIN_MS, () => {
+  #awaitEnd(thread: Thread, afterMs: number): void {
+    this.#deps.timers.after(afterMs, () => {
       if (!this.#threads.includes(thread)) return;
-      if (thread.pulse.isStarved(activityOf(thread))) return this.#awaitEnd(thread);
+      if (thread.pulse.isStarved(activityOf(thread))) return this.#awaitEnd(thread, END_WITHIN_MS);
+      if (afterMs > LAST_LOOK_MS) return this.#awaitEnd(thread, LAST_LOOK_MS);
       this.#deps.onUnable(
         new Error(
           "a data thread stalled and cannot be ended, so the agent ends: that is a bug, report it with this log",

@@ -21,3 +21,14 @@ test("a thread that waits for a core has not stalled until it has used 300 ms wi
   expect(looksUntilStalled(10, true)).toBeUndefined();
   expect(looksUntilStalled(50, true)).toBe(7);
 });
+
+test("a starved thread that turns and falls asleep during the look has not stalled", () => {
+  const beat = new Int32Array(new SharedArrayBuffer(4)).fill(1);
+  const pulse = new Pulse(beat.buffer);
+  expect(pulse.hasStalled(4, () => ({ ranMs: 0, isRunnable: true }))).toBe(false);
+  const afterTurn = () => {
+    Atomics.add(beat, 0, 1);
+    return { ranMs: 0, isRunnable: false };
+  };
+  expect(pulse.hasStalled(1, afterTurn)).toBe(false);
+});

@@ -31,7 +31,9 @@ export class Pulse {
     this.#still = now === this.#last ? this.#still + looks : 0;
     this.#last = now;
     const stillMax = now === 0 ? STILL_AT_START_MAX : STILL_MAX;
-    return this.#still >= stillMax && !this.isStarved(activity());
+    if (this.#still < stillMax || this.isStarved(activity())) return false;
+    // A starved thread may have turned and gone to sleep since the first load.
+    return Atomics.load(this.#cell, 0) === now;
   }
 
   countCpuFrom({ ranMs }: ThreadActivity): void {

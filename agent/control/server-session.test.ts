@@ -1,4 +1,4 @@
-import { beforeEach, expect, test } from "bun:test";
+import { beforeEach, expect, spyOn, test } from "bun:test";
 import { createHash } from "node:crypto";
 import { VirtualClock } from "../../test/support/virtual-clock.ts";
 import {
@@ -201,6 +201,20 @@ test("after a stall the agent reads the waiting answer before it gives up its se
   expect(last.isClosed).toBe(false);
   // A dead server is still noticed by an agent that is always late.
   for (let i = 0; i < 3; i++) world.clock.stall(5_000);
+  expect(last.isClosed).toBe(true);
+});
+
+test("after a stall, other overdue timers do not bring the verdict forward", () => {
+  const { last, clock } = world;
+  last.events.onOpen();
+  clock.pass(1_000);
+  // A task with slack shares the wake-up of any other timer (os/clock.ts).
+  const after = clock.after.bind(clock);
+  spyOn(clock, "after").mockImplementation((ms, task) => after(ms, task));
+  clock.stall(5_000);
+  clock.pass(20); // the other timers' work, before any socket is read
+  expect(last.isClosed).toBe(false);
+  clock.pass(500);
   expect(last.isClosed).toBe(true);
 });
 

@@ -237,8 +237,10 @@ export class ServerSession {
     this.#keepAlive(attempt);
   }
 
-  #keepAlive(attempt: Attempt, afterMs = PING_INTERVAL_MS): void {
+  #keepAlive(attempt: Attempt, isLastLook = false): void {
     this.#timer?.cancel();
+    // With slack, the last look would run with any other overdue timer, before the socket is read.
+    const [afterMs, slackMs] = isLastLook ? [SLACK_MS, 0] : [PING_INTERVAL_MS, SLACK_MS];
     const dueMs = this.#deps.clock.nowMs() + afterMs;
     const ping = (): void => {
       if (this.#attempt !== attempt) return;
@@ -248,7 +250,7 @@ export class ServerSession {
       const silentMs = this.#deps.clock.nowMs() - attempt.heardAtMs;
       if (silentMs >= SILENCE_MAX_MS) {
         // Timers run before sockets are read. After a stall, the answer may be waiting there.
-        if (lateMs > 0 && afterMs === PING_INTERVAL_MS) this.#keepAlive(attempt, SLACK_MS + 1);
+        if (lateMs > 0 && !isLastLook) this.#keepAlive(attempt, true);
         else this.#fail(attempt, `silent for ${Math.round(silentMs)} ms`);
         return;
       }
@@ -258,7 +260,7 @@ export class ServerSession {
       attempt.connection?.ping();
       this.#keepAlive(attempt);
     };
-    this.#timer = this.#deps.timers.after(afterMs - SLACK_MS, ping, SLACK_MS);
+    this.#timer = this.#deps.timers.after(afterMs - slackMs, ping, slackMs);
   }
 
   #hear(attempt: Attempt, text: string): void {

@@ -252,6 +252,8 @@ export interface ThreadHandle {
   send(message: ToThread): void;
   /** Ends it, whatever it does; onExit follows. */
   end(reason: string): void;
+  /** After end(), onExit comes no sooner than this. Default: 0. */
+  readonly exitDelayMs?: number;
   stop(): void;
 }
 export interface ThreadEvents {

@@ -5,6 +5,8 @@ export interface ThreadPort<In, Out> {
   send(message: Out): void;
   /** onExit follows, once none of its code runs any more. */
   end(reason: string): void;
+  /** After end(), onExit comes no sooner than this. */
+  readonly exitDelayMs?: number;
   stop(): void;
   readonly events: { onMessage(message: In): void; onExit(reason: string): void };
 }
@@ -70,6 +72,7 @@ function portOf<In, Out>(
       worker.terminate();
       if (!isBun) setTimeout(ended, DENO_ENDS_WITHIN_MS).unref();
     },
+    exitDelayMs: isBun ? 0 : DENO_ENDS_WITHIN_MS,
     stop: () => {
       hasEnded = true;
       worker.terminate();
