@@ -266,10 +266,11 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       localSha256: door.sha256,
       accessEnded: () => live.lookAgain(),
     });
+    const changes = new ChangeIndex(store);
     app.route(
       "/",
       dashboardRoutes({
-        ...{ store, mesh, hub, clock, log, people, logins, limits, series },
+        ...{ store, mesh, hub, clock, log, people, logins, limits, series, changes },
         sessions: operators,
         ...adoption,
       }),
@@ -278,8 +279,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     app.route(
       "/",
       viewRoutes({
-        ...{ store, mesh, hub, edges, issuer, secrets, vault, reports, clock },
-        changes: new ChangeIndex(store),
+        ...{ store, mesh, hub, edges, issuer, secrets, vault, reports, clock, changes },
         sessions: operators,
         members: () => gossip?.members ?? [],
         restless: (host) => addresses?.restless(host),

@@ -103,7 +103,7 @@ function undoOf(
 ): Pick<ChangePage, "undo" | "notes"> {
   if (edits.length === 0) {
     const reason = records.some(({ what }) => RESOURCE_LINE.test(what))
-      ? "The server has not kept the resources of this change: it was too large, or an older server made it. Apply your earlier files."
+      ? "The server has not kept the resources of this change: it is too large or too old, or an older server made it. Apply your earlier files."
       : "`meshctl undo` restores resources, and this change wrote none.";
     return { notes: [reason] };
   }

@@ -26,6 +26,7 @@ import { NO_FACTS } from "../push/mesh-facts.ts";
 import type { TrafficSeries } from "../push/traffic-series.ts";
 import type { Store } from "../store/store.ts";
 import { ASSETS } from "./assets.ts";
+import type { ChangeIndex } from "./change-index.ts";
 import { areEqualTexts, COOKIE, CSRF_FIELD, guarded, isSameOrigin } from "./guard.ts";
 import { serviceView } from "./service-view.ts";
 import {
@@ -36,11 +37,10 @@ import {
 } from "./sessions.ts";
 
 const LOGIN_BYTES_MAX = 4_096;
-/** How far back changes of a service are looked for. */
-const AUDIT_SEARCHED_MAX = 1_000;
 
 export interface DashboardDeps extends ExplainDeps, AdoptionDeps, LoginRoutesDeps {
   readonly series: TrafficSeries;
+  readonly changes: ChangeIndex;
   readonly people: LoginBook;
   readonly store: Store;
   readonly sessions: OperatorSessions;
@@ -153,14 +153,14 @@ const keepCookie = (c: Context, secret: string, lifetimeMs: number): void =>
 
 async function serviceAnswer(
   c: Context<Env>,
-  { store, hub, sessions }: DashboardDeps,
+  { changes, hub, sessions }: DashboardDeps,
 ): Promise<Response> {
   if ((await sessions.find(getCookie(c, COOKIE, "host"))) === undefined) return refuseNobody(c);
   const view = serviceView(hub.latest?.facts ?? NO_FACTS, {
     host: c.req.query("host") ?? "",
     rootNamespace: ROOT_NAMESPACE,
     connectedHosts: hub.connectedHosts,
-    audit: await store.audit(AUDIT_SEARCHED_MAX),
+    changes: (await changes.read()).changes,
   });
   if (view === undefined) return refuse(c, 404, "not_found", "there is no such service any more");
   return c.json(view satisfies ServiceView);

@@ -13,7 +13,7 @@ import type { CatalogService, ResourceDocument } from "../../agent/api/session.t
 import { HostBook, meshHost, wildcardHolds } from "../../agent/policy/hosts.ts";
 import { labelsHold } from "../../agent/policy/labels.ts";
 import type { MeshFacts } from "../push/mesh-facts.ts";
-import type { AuditRecord } from "../store/store.ts";
+import type { IndexedChange } from "./change-index.ts";
 import { matchedOf } from "./policies-view.ts";
 
 const CHANGES_MAX = 10;
@@ -23,7 +23,7 @@ export interface ServiceQuestion {
   readonly rootNamespace: string;
   readonly connectedHosts: readonly string[];
   /** Newest first. */
-  readonly audit: readonly AuditRecord[];
+  readonly changes: readonly IndexedChange[];
 }
 
 /** Undefined: there is no such service. */
@@ -43,7 +43,7 @@ export function serviceView(facts: MeshFacts, question: ServiceQuestion): Servic
       kind: document.kind,
       title: `${document.metadata.namespace}/${document.metadata.name}`,
     })),
-    changes: changesOf(service, concerned, question.audit),
+    changes: changesOf(service, concerned, question.changes),
   };
 }
 
@@ -123,13 +123,19 @@ function concerning(
 function changesOf(
   { name, namespace }: CatalogService,
   concerned: readonly ResourceDocument[],
-  audit: readonly AuditRecord[],
+  changes: readonly IndexedChange[],
 ): ServiceView["changes"] {
   const titles = new Set(concerned.map(titleOf));
   for (const kind of ["VirtualService", "DestinationRule", "Workload"])
     titles.add(`${kind} ${namespace}/${name}`);
-  return audit
-    .filter(({ what }) => titles.has(what.slice(what.indexOf(" ") + 1)))
-    .slice(0, CHANGES_MAX)
-    .map(({ version, atMs, who, what }) => ({ version, atMs, who, what }));
+  return changes
+    .values()
+    .flatMap(({ version, atMs, who, lines }) =>
+      lines
+        .filter((what) => titles.has(what.slice(what.indexOf(" ") + 1)))
+        .map((what) => ({ version, atMs, who, what }))
+        .reverse(),
+    )
+    .take(CHANGES_MAX)
+    .toArray();
 }

@@ -2,14 +2,11 @@
 import { Hono } from "hono";
 import { AUDIT_CURSOR, type AuditPage, isWanted } from "../../agent/api/audit.ts";
 import type { AuditResponse } from "../../agent/api/operator-api.ts";
-import { publicRecord } from "../store/audit-line.ts";
 import type { AuditSpan, Position, Store } from "../store/store.ts";
 import { refuse } from "./answers.ts";
 import type { OperatorEnv } from "./only-operators.ts";
 
 export const AUDIT_ANSWER_MAX = 1_000;
-/** A filter looks at this many of the newest records. */
-const SEARCHED_MAX = 50_000;
 export const PAGE_VERSIONS_MAX = 100;
 
 export function auditRoutes({ store }: { readonly store: Store }) {
@@ -21,9 +18,9 @@ export function auditRoutes({ store }: { readonly store: Store }) {
         return refuse(c, 400, "invalid_limit", `limit must be from 1 to ${AUDIT_ANSWER_MAX}`);
       if (!/^\d{1,15}$/.test(sinceMs))
         return refuse(c, 400, "invalid_since", "sinceMs must be milliseconds since 1970");
-      const all = await store.audit((who ?? text) === undefined ? limit : SEARCHED_MAX);
-      const records = all.filter((one) => isWanted(one, { who, text, sinceMs: Number(sinceMs) }));
-      return c.json({ records: records.slice(0, limit).map(publicRecord) } satisfies AuditResponse);
+      const newest = await store.audit(limit, { who, text, hasChanges: true });
+      const records = newest.filter((one) => isWanted(one, { sinceMs: Number(sinceMs) }));
+      return c.json({ records } satisfies AuditResponse);
     })
     .get("/v1/audit/export", async (c) => {
       const now = await store.position();
@@ -39,7 +36,8 @@ export function auditRoutes({ store }: { readonly store: Store }) {
           `the cursor ${epoch}.${after} does not fit this mesh, which is at ${now.epoch}.${now.version}: was its store restored?`,
           { next: "export without the cursor, and drop the records whose id you already have" },
         );
-      return c.json(pageOf(await store.auditAfter(after, PAGE_VERSIONS_MAX), after, now));
+      const span = await store.auditAfter(after, PAGE_VERSIONS_MAX, { hasChanges: true });
+      return c.json(pageOf(span, after, now));
     });
 }
 
@@ -62,7 +60,7 @@ function pageOf(
   }
   // The time keeps ids apart when a restored store counts the same versions again.
   const records = [...versions.values()].flatMap((some) =>
-    some.map((one, i) => ({ id: `${one.version}-${i}-${one.atMs}`, ...publicRecord(one) })),
+    some.map((one, i) => ({ id: `${one.version}-${i}-${one.atMs}`, ...one })),
   );
   return { records, cursor: `${now.epoch}.${last}`, isLast, missing, wholeFrom };
 }

@@ -271,7 +271,7 @@ function closedAt({ latest }: Hub, host: string): Pick<HostStatus, "closed"> {
 }
 
 const NOT_KEPT =
-  "it changed no resource, was too large to keep, or was made by an older server: see `meshctl audit --changes`";
+  "it changed no resource, is too large or too old, or was made by an older server: see `meshctl audit --changes`";
 const EXCEEDS = "nothing was changed: resources that writers control depend on it";
 const EDIT_OR_FORCE = "change or delete those resources first, or skip this check with --force";
 const UPGRADE_OR_FORCE =

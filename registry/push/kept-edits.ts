@@ -1,11 +1,10 @@
-// The resources before and after a change, for diffs and `meshctl undo` (record 92). They are compressed, encrypted and stored with the
-// change's audit record, so they have its lifetime and its transaction.
+// The resources before and after a change, for diffs and `meshctl undo` (record 92). They are compressed, encrypted and stored in the
+// change's transaction, beside its audit record.
 import { deflateRawSync, inflateRawSync } from "node:zlib";
 import { canonicalJson, refOf, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/session.ts";
 import type { Problem } from "../../agent/base/result.ts";
-import { auditLine, readAuditLine } from "../store/audit-line.ts";
-import type { MeshState, Store, StoredRecord } from "../store/store.ts";
+import type { AuditRecord, MeshState, Store } from "../store/store.ts";
 import type { Edit } from "./edits.ts";
 
 /** Of one version, as JSON and as stored. A larger change is not kept, and cannot be undone. */
@@ -23,14 +22,17 @@ export interface KeptChange {
   readonly id: string;
   readonly version: number;
   /** At least one. */
-  readonly records: readonly StoredRecord[];
-  /** Empty: the change wrote no resource, was too large, or was made by an older server. */
+  readonly records: readonly AuditRecord[];
+  /** Empty: the change wrote no resource, is too large or too old, or was made by an older server. */
   readonly edits: readonly Edit[];
 }
 
 type Pair = readonly [before: ResourceDocument | null, after: ResourceDocument | null];
 
-const nameOf = (version: number): string => `edits/${version}`;
+type Moment = Pick<AuditRecord, "version" | "atMs">;
+
+/** The time keeps a left-over text from opening for the same version of a store that began anew. */
+const nameOf = ({ version, atMs }: Moment): string => `edits/${version}/${Math.floor(atMs)}`;
 
 /** The part of a resource that its author wrote, as canonical JSON. Empty: there is no such resource. */
 function writtenJson(document: ResourceDocument | undefined): string {
@@ -39,35 +41,31 @@ function writtenJson(document: ResourceDocument | undefined): string {
   return canonicalJson({ ...document, metadata, status: undefined });
 }
 
-/** Adds the edits to the first of a version's audit lines. A Rollout's next step is no edit. */
-export function withKeptEdits(
-  lines: readonly string[],
-  edits: readonly Edit[],
-  version: number,
-  vault: Sealing,
-): readonly string[] {
+/** For Commit.sealedEdits. Undefined: the edits are too large, or there are none. A Rollout's next step is no edit. */
+export function sealEdits(edits: readonly Edit[], at: Moment, vault: Sealing): string | undefined {
   const pairs = edits
     .filter(({ before, after }) => writtenJson(before) !== writtenJson(after))
     .map(({ before = null, after = null }): Pair => [before, after]);
-  const [first] = lines;
   const json = JSON.stringify(pairs);
-  if (first === undefined || pairs.length === 0 || json.length > JSON_CHARS_MAX) return lines;
-  const sealedEdits = vault.seal(nameOf(version), deflateRawSync(json).toString("base64"));
-  if (sealedEdits.length > SEALED_CHARS_MAX) return lines;
-  const { what, changes } = readAuditLine(first);
-  return lines.with(0, auditLine(what, changes, sealedEdits));
+  if (pairs.length === 0 || json.length > JSON_CHARS_MAX) return undefined;
+  const sealed = vault.seal(nameOf(at), deflateRawSync(json).toString("base64"));
+  return sealed.length > SEALED_CHARS_MAX ? undefined : sealed;
 }
 
 /** Undefined: the audit has no record of that version. Rejects if the store is away. */
 export async function readChange(
   version: number,
-  { store, vault }: { readonly store: Pick<Store, "auditAfter">; readonly vault: Sealing },
+  {
+    store,
+    vault,
+  }: { readonly store: Pick<Store, "auditAfter" | "sealedEdits">; readonly vault: Sealing },
 ): Promise<KeptChange | undefined> {
-  const { records } = await store.auditAfter(version - 1, 1);
+  const { records } = await store.auditAfter(version - 1, 1, { hasChanges: true });
   const [first] = records;
   if (first?.version !== version) return undefined;
-  const packed = first.sealedEdits && vault.open(nameOf(version), first.sealedEdits);
-  // The vault has authenticated the text, so it has the shape that withKeptEdits() wrote.
+  const sealed = await store.sealedEdits(version);
+  const packed = sealed && vault.open(nameOf(first), sealed);
+  // The vault has authenticated the text, so it has the shape that sealEdits() wrote.
   const pairs: Pair[] = packed
     ? JSON.parse(inflateRawSync(Buffer.from(packed, "base64")).toString())
     : [];

@@ -38,7 +38,7 @@ import { type EditCheck, editsOf, refusedEdits, storedAs } from "./edits.ts";
 import { type ComputeHosts, moved, removed } from "./host-changes.ts";
 import { HostReports } from "./host-reports.ts";
 import type { Hub } from "./hub.ts";
-import { type KeptChange, type Sealing, standingOf, withKeptEdits } from "./kept-edits.ts";
+import { type KeptChange, type Sealing, sealEdits, standingOf } from "./kept-edits.ts";
 import { objectionsTo } from "./objections.ts";
 import { isRollout, type Steer, withStatuses } from "./rollout-steps.ts";
 import { asSentToAgents, selectionProblems } from "./selected-hosts.ts";
@@ -352,12 +352,14 @@ export class Mesh {
       const { epoch, version } = by.isDryRun ? state : candidate.state;
       const done = ok({ epoch, version, results, warnings });
       if (isEmpty || by.isDryRun) return done;
+      const atMs = clock.wallMs();
       const committed = await this.#deps.store.commit({
-        ...storable(this.#withKeptEdits(state, change)),
+        ...storable(change),
+        sealedEdits: this.#sealedEdits(state, change, atMs),
         expectVersion: state.version,
         putAllocations: candidate.catalog.reservationsChanged,
         who: by.who,
-        atMs: this.#deps.clock.wallMs(),
+        atMs,
       });
       if (!committed.ok) {
         // Another server was faster. Agents get its change now, and this one is computed again.
@@ -373,12 +375,10 @@ export class Mesh {
     return err({ code: "conflict", problems: [] });
   }
 
-  #withKeptEdits(state: MeshState, change: Change): Change {
+  #sealedEdits(state: MeshState, { put, remove }: Change, atMs: number): string | undefined {
     const { vault } = this.#deps;
-    const { put, remove, what } = change;
-    if (vault === undefined || put.length + remove.length === 0) return change;
-    const edits = editsOf(state, put, remove);
-    return { ...change, what: withKeptEdits(what, edits, state.version + 1, vault) };
+    if (vault === undefined || put.length + remove.length === 0) return undefined;
+    return sealEdits(editsOf(state, put, remove), { version: state.version + 1, atMs }, vault);
   }
 
   /** A change must also fit the mesh without the pending step. Otherwise the server would refuse that step's undo. */

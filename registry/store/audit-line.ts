@@ -3,48 +3,32 @@
 import * as z from "zod";
 import type { AuditRecord, FieldChange } from "../../agent/api/audit.ts";
 
-export interface StoredRecord extends AuditRecord {
-  /** On the first record of a version; see registry/push/kept-edits.ts. It never leaves the server. */
-  readonly sealedEdits?: string;
-}
+/** The changed fields begin with this text. */
+export const CHANGES_START = '\n[{"path":';
 
 const changesShape = z.array(
   z.object({
     path: z.string(),
     before: z.string().exactOptional(),
     after: z.string().exactOptional(),
-    sealed: z.string().exactOptional(),
   }),
 );
 
-/** `sealed` is stored as one more changed field, of which an older server shows only the path. */
-export function auditLine(
-  what: string,
-  changes: readonly FieldChange[] = [],
-  sealed?: string,
-): string {
-  const all = sealed === undefined ? changes : [...changes, { path: "(kept for undo)", sealed }];
-  return all.length === 0 ? what : `${what}\n${JSON.stringify(all)}`;
-}
+export const auditLine = (what: string, changes: readonly FieldChange[] = []): string =>
+  changes.length === 0 ? what : `${what}\n${JSON.stringify(changes)}`;
 
 export function readAuditLine(
   line: string,
-): Pick<StoredRecord, "what" | "changes" | "sealedEdits"> {
-  const end = line.indexOf("\n");
+  hasChanges: boolean,
+): Pick<AuditRecord, "what" | "changes"> {
+  const end = line.indexOf(CHANGES_START);
   if (end < 0) return { what: line };
+  // A copy, because a substring would keep the whole line in memory.
+  const what = Buffer.from(line.slice(0, end)).toString();
+  if (!hasChanges) return { what };
   try {
-    const all = changesShape.parse(JSON.parse(line.slice(end)));
-    const sealedEdits = all.at(-1)?.sealed;
-    const changes = sealedEdits === undefined ? all : all.slice(0, -1);
-    return {
-      what: line.slice(0, end),
-      ...(changes.length === 0 ? {} : { changes }),
-      ...(sealedEdits === undefined ? {} : { sealedEdits }),
-    };
+    return { what, changes: changesShape.parse(JSON.parse(line.slice(end))) };
   } catch {
     return { what: line }; // a sentence of several lines
   }
 }
-
-/** The record as operators get it. */
-export const publicRecord = ({ sealedEdits: _, ...record }: StoredRecord): AuditRecord => record;

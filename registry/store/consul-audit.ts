@@ -1,22 +1,31 @@
 // Who did what, one record a version, written in the transaction that makes the version. A long one (an apply of thousands of
 // documents) lies in parts of its own, written before; the record then names them.
 // An operator's record has a copy under a second prefix, which churn of hosts and tasks cannot evict. Older servers ignore the copies.
+// The resources that are kept for undo have a third prefix, so that no read of the audit loads them.
 import * as z from "zod";
+import { isWanted } from "../../agent/api/audit.ts";
 import type { ConsulClient, KvOperation } from "../consul/client.ts";
 import { readAuditLine } from "./audit-line.ts";
 import { numberOf, type PartName, padded, parseJson } from "./consul-pages.ts";
 import type { ConsulParts } from "./consul-parts.ts";
 import { isRoutine } from "./routine-records.ts";
 import type { Sealer } from "./seal.ts";
-import type { AuditRecord, AuditSpan } from "./store.ts";
+import {
+  type AuditDetail,
+  type AuditRecord,
+  type AuditSearch,
+  type AuditSpan,
+  KEPT_CHANGES_MAX,
+} from "./store.ts";
 
 /** Older versions' records are dropped, so that Consul's data stays bounded. The same number of operators' records is kept beside them. */
 export const AUDIT_VERSIONS_MAX = 2_000;
-/** With its copy and the head it must fit one transaction. */
+/** With its copy, the kept resources and the head it must fit one transaction. */
 const INLINE_CHARS_MAX = 32_768;
 /** Every so many copies, a write also deletes the oldest ones. A transaction holds 64 operations. */
 const TRIM_EVERY = 32;
 const TRIMMED_MAX = 48;
+const KEPT_TRIMMED_MAX = 8;
 const AT_ONCE = 32;
 
 export interface AuditEntry {
@@ -24,6 +33,13 @@ export interface AuditEntry {
   readonly who: string;
   readonly what: readonly string[];
   readonly atMs: number;
+  readonly sealedEdits?: string | undefined;
+}
+
+/** A version of another store. `what` needs only the sentences if `whole` is given. */
+export interface AdoptedEntry extends AuditEntry {
+  /** Loads the entry with its changed fields and kept resources, just before it is written. */
+  readonly whole?: () => Promise<AuditEntry>;
 }
 
 const entryShape = z.strictObject({
@@ -46,17 +62,22 @@ interface AuditDeps {
 export class ConsulAudit {
   readonly #place: string;
   readonly #copies: string;
+  readonly #kept: string;
   readonly #deps: AuditDeps;
   #copyCount = 0;
 
   constructor(prefix: string, deps: AuditDeps) {
     this.#place = `${prefix}/audit/`;
     this.#copies = `${prefix}/operators-audit/`;
+    this.#kept = `${prefix}/kept-edits/`;
     this.#deps = deps;
   }
 
   /** To be part of the transaction that makes the version. */
-  async operations(entry: AuditEntry, attempt: string): Promise<readonly KvOperation[]> {
+  async operations(
+    { sealedEdits, ...entry }: AuditEntry,
+    attempt: string,
+  ): Promise<readonly KvOperation[]> {
     const { version } = entry;
     const text = JSON.stringify(entry);
     const stored =
@@ -72,7 +93,24 @@ export class ConsulAudit {
       set(this.#place),
       ...(old > 0 ? [{ verb: "delete", key: this.#place + padded(old) } as const] : []),
       ...(isRoutine(entry) ? [] : [set(this.#copies), ...(await this.#trim())]),
+      ...(sealedEdits === undefined ? [] : await this.#keep(sealedEdits, version)),
     ];
+  }
+
+  async #keep(sealedEdits: string, version: number): Promise<readonly KvOperation[]> {
+    const { consul, sealer } = this.#deps;
+    const key = this.#kept + padded(version);
+    const older = (await consul.keysBelow(this.#kept)).filter((one) => one < key).sort();
+    const surplus = older.slice(0, 1 - KEPT_CHANGES_MAX).slice(0, KEPT_TRIMMED_MAX);
+    return [
+      { verb: "set", key, value: sealer.seal(key, sealedEdits) },
+      ...surplus.map((one) => ({ verb: "delete", key: one }) as const),
+    ];
+  }
+
+  /** As Store.sealedEdits(). */
+  sealedEdits(version: number): Promise<string | undefined> {
+    return this.#opened(this.#kept + padded(version));
   }
 
   async #trim(): Promise<readonly KvOperation[]> {
@@ -93,7 +131,7 @@ export class ConsulAudit {
   }
 
   /** Records of versions before the first that is written here. */
-  async adopt(entries: readonly AuditEntry[], attempt: string): Promise<void> {
+  async adopt(entries: readonly AdoptedEntry[], attempt: string): Promise<void> {
     const ofOperators = entries.filter((entry) => !isRoutine(entry));
     const recent = [
       ...new Set([ofOperators, entries].flatMap((some) => some.slice(-AUDIT_VERSIONS_MAX))),
@@ -101,41 +139,49 @@ export class ConsulAudit {
     for (let from = 0; from < recent.length; from += AT_ONCE) {
       const some = recent.slice(from, from + AT_ONCE);
       await Promise.all(
-        some.map(async (entry) =>
-          this.#deps.consul.transact(await this.operations(entry, attempt)),
+        some.map(async ({ whole, ...entry }) =>
+          this.#deps.consul.transact(await this.operations((await whole?.()) ?? entry, attempt)),
         ),
       );
     }
   }
 
   /** Newest first. What is not sealed by us is left out. */
-  async read(countMax: number): Promise<readonly AuditRecord[]> {
+  async read(countMax: number, search: AuditSearch): Promise<readonly AuditRecord[]> {
     const keys = (await this.#keysAfter(0)).reverse();
     const found: AuditRecord[] = [];
     for (let from = 0; from < keys.length && found.length < countMax; from += AT_ONCE) {
       const some = keys.slice(from, from + AT_ONCE);
       for (const entry of await Promise.all(some.map((key) => this.#entry(key)))) {
-        for (const record of recordsOf(entry).reverse()) found.push(record);
+        for (const record of recordsOf(entry, search).reverse())
+          if (isWanted(record, search)) found.push(record);
       }
     }
     return found.slice(0, countMax);
   }
 
   /** As Store.auditAfter(). A record that is not sealed by us is left out. `latest`: the mesh's version. */
-  async readAfter(version: number, versionsMax: number, latest: number): Promise<AuditSpan> {
+  async readAfter(
+    version: number,
+    versionsMax: number,
+    latest: number,
+    detail: AuditDetail,
+  ): Promise<AuditSpan> {
     const keys = await this.#keysAfter(version);
-    const found: AuditEntry[] = [];
-    for (let from = 0; from < keys.length && found.length < versionsMax; from += AT_ONCE) {
-      const some = await Promise.all(
-        keys.slice(from, from + AT_ONCE).map((key) => this.#entry(key)),
-      );
-      found.push(...some.filter((entry) => entry !== undefined));
+    const records: AuditRecord[] = [];
+    const kept: [number, number][] = [];
+    for (let from = 0; from < keys.length && kept.length < versionsMax; ) {
+      const some = keys.slice(from, from + Math.min(AT_ONCE, versionsMax - kept.length));
+      from += some.length;
+      for (const entry of await Promise.all(some.map((key) => this.#entry(key)))) {
+        if (entry !== undefined) kept.push([entry.version, entry.version]);
+        for (const record of recordsOf(entry, detail)) records.push(record);
+      }
     }
-    const entries = found.slice(0, versionsMax);
     return {
-      records: entries.flatMap(recordsOf),
-      kept: entries.map((entry) => [entry.version, entry.version]),
-      isLast: entries.length < versionsMax,
+      records,
+      kept,
+      isLast: kept.length < versionsMax,
       wholeFrom: latest > AUDIT_VERSIONS_MAX ? latest - AUDIT_VERSIONS_MAX + 1 : undefined,
     };
   }
@@ -154,14 +200,17 @@ export class ConsulAudit {
     return this.#deps.parts.write("audit-part", `${padded(version)}-${attempt}`, text);
   }
 
+  async #opened(key: string): Promise<string | undefined> {
+    const { value } = await this.#deps.consul.getKey(key);
+    return value === undefined ? undefined : this.#deps.sealer.open(key, value.value);
+  }
+
   async #entry(key: string): Promise<AuditEntry | undefined> {
-    const { consul, parts, sealer } = this.#deps;
-    const { value } = await consul.getKey(key);
-    const text = value === undefined ? undefined : sealer.open(key, value.value);
+    const text = await this.#opened(key);
     const stored = storedShape.safeParse(text === undefined ? undefined : parseJson(text));
     if (!stored.success) return undefined;
     if (!("parts" in stored.data)) return stored.data;
-    const whole = await parts.read("audit-part", stored.data.parts);
+    const whole = await this.#deps.parts.read("audit-part", stored.data.parts);
     const entry = entryShape.safeParse(whole === undefined ? undefined : parseJson(whole));
     return entry.success ? entry.data : undefined;
   }
@@ -169,8 +218,11 @@ export class ConsulAudit {
 
 const versionOf = (key: string): number => Number(key.slice(key.lastIndexOf("/") + 1));
 
-function recordsOf(entry: AuditEntry | undefined): AuditRecord[] {
+function recordsOf(
+  entry: AuditEntry | undefined,
+  { hasChanges = false }: AuditDetail,
+): AuditRecord[] {
   if (entry === undefined) return [];
   const { version, atMs, who, what } = entry;
-  return what.map((line) => ({ version, atMs, who, ...readAuditLine(line) }));
+  return what.map((line) => ({ version, atMs, who, ...readAuditLine(line, hasChanges) }));
 }

@@ -5,6 +5,7 @@
 //   PREFIX/head                                   {epoch, version, sequence, attempt, pages: bucket -> parts}, sealed
 //   PREFIX/page/SEQUENCE-ATTEMPT-BUCKET-PART      a piece of a bucket's records, JSON
 //   PREFIX/audit/VERSION                          who did what, sealed; PREFIX/audit-part/... where it is long
+//   PREFIX/kept-edits/VERSION                     the resources of a change for `meshctl undo`, encrypted and sealed
 //
 // SEQUENCE counts heads. A page of a sequence that the head has reached, and that the head does not name, can never be named again:
 // that is what makes sweeping safe beside other writers.

@@ -6,7 +6,7 @@ import type { Log } from "../../agent/base/log.ts";
 import { ok, type Result } from "../../agent/base/result.ts";
 import { type ConsulClient, ConsulFailure, type Entry } from "../consul/client.ts";
 import { type WatchDeps, watch } from "../consul/watch.ts";
-import { type AuditEntry, ConsulAudit } from "./consul-audit.ts";
+import { type AdoptedEntry, type AuditEntry, ConsulAudit } from "./consul-audit.ts";
 import {
   type Bucket,
   changedBuckets,
@@ -19,7 +19,14 @@ import {
 import { atOnce, ConsulParts } from "./consul-parts.ts";
 import { type MeshTables, tablesOf } from "./consul-tables.ts";
 import { Sealer } from "./seal.ts";
-import { type AuditRecord, type AuditSpan, type Position, StoreUnavailable } from "./store.ts";
+import {
+  type AuditDetail,
+  type AuditRecord,
+  type AuditSearch,
+  type AuditSpan,
+  type Position,
+  StoreUnavailable,
+} from "./store.ts";
 
 /** Under which everything of one mesh lies. */
 export const PREFIX_DEFAULT = "ironmesh";
@@ -48,7 +55,7 @@ export interface Beginning {
   readonly position: Position;
   readonly rows: readonly RowChange[];
   /** Oldest first. */
-  readonly audit: readonly AuditEntry[];
+  readonly audit: readonly AdoptedEntry[];
 }
 
 export interface ConsulStoreDeps extends WatchDeps {
@@ -67,7 +74,7 @@ export interface Loaded {
 export interface Write<T> {
   readonly rows: readonly RowChange[];
   /** Agents can see it: the version rises, and the audit says why. */
-  readonly audit?: Omit<AuditRecord, "version" | "what"> & { readonly what: readonly string[] };
+  readonly audit?: Omit<AuditEntry, "version">;
   readonly value: (position: Position) => T;
 }
 
@@ -110,13 +117,17 @@ export class ConsulState {
     return this.#loaded;
   }
 
-  audit(countMax: number): Promise<readonly AuditRecord[]> {
-    return named(this.#audit.read(countMax), "the audit cannot be read");
+  audit(countMax: number, search: AuditSearch): Promise<readonly AuditRecord[]> {
+    return named(this.#audit.read(countMax, search), "the audit cannot be read");
   }
 
-  auditAfter(version: number, versionsMax: number): Promise<AuditSpan> {
-    const read = this.#audit.readAfter(version, versionsMax, this.#loaded.head.version);
+  auditAfter(version: number, versionsMax: number, detail: AuditDetail): Promise<AuditSpan> {
+    const read = this.#audit.readAfter(version, versionsMax, this.#loaded.head.version, detail);
     return named(read, "the audit cannot be read");
+  }
+
+  sealedEdits(version: number): Promise<string | undefined> {
+    return named(this.#audit.sealedEdits(version), "the audit cannot be read");
   }
 
   onForeignWrite(listener: () => void): () => void {

@@ -3,14 +3,15 @@ import { randomBytes } from "node:crypto";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/clock.ts";
-import { storeContract } from "../../test/contract/store.contract.ts";
+import { expectBoundOfKeptEdits, storeContract } from "../../test/contract/store.contract.ts";
 import { TestConsul } from "../../test/support/consul.ts";
 import { ConsulClient } from "../consul/client.ts";
 import { ConsulStore } from "./consul.ts";
 import { AUDIT_VERSIONS_MAX } from "./consul-audit.ts";
 import { padded } from "./consul-pages.ts";
 import type { ConsulStoreConfig } from "./consul-state.ts";
-import { type Commit, StoreUnavailable } from "./store.ts";
+import { Sealer } from "./seal.ts";
+import { type Commit, KEPT_CHANGES_MAX, StoreUnavailable } from "./store.ts";
 
 const SEAL_KEY = new Uint8Array(32).fill(7);
 let server: TestConsul;
@@ -262,6 +263,22 @@ test("churn of hosts and tasks evicts no operator's record, also a long one afte
   expect(await again.auditAfter(0, 9)).toMatchObject({ records: [{ what: long }], wholeFrom: 3 });
   expect(await again.audit(9)).toMatchObject([{ who: "ann" }]);
   await again.close();
+});
+
+test("the kept resources are bounded", async () => {
+  const [prefix, { consul }, sealer] = [newPrefix(), deps(), new Sealer(SEAL_KEY)];
+  for (let from = 1; from <= KEPT_CHANGES_MAX; from += 50)
+    await consul.transact(
+      Array.from({ length: 50 }, (_, i) => {
+        const key = `${prefix}/kept-edits/${padded(from + i)}`;
+        return { verb: "set", key, value: sealer.seal(key, "old") };
+      }),
+    );
+  consul.close();
+  const position = { epoch: 7, version: KEPT_CHANGES_MAX };
+  await expectBoundOfKeptEdits(
+    await open(prefix, { first: () => ({ position, rows: [], audit: [] }) }),
+  );
 });
 
 if (process.env["IRONMESH_TIER"] === "full")

@@ -12,7 +12,9 @@ import { Sealer } from "./seal.ts";
 import type {
   Access,
   AccessChange,
+  AuditDetail,
   AuditRecord,
+  AuditSearch,
   AuditSpan,
   BoardTopic,
   Commit,
@@ -70,10 +72,10 @@ export class ConsulStore implements Store {
   async commit(change: Commit): Promise<Result<Position, "conflict">> {
     return this.#state.write<Position, "conflict">(({ head, tables }) => {
       if (head.version !== change.expectVersion) return err("conflict");
-      const { who, what, atMs } = change;
+      const { who, what, atMs, sealedEdits } = change;
       return ok({
         rows: rowsOfCommit(change, tables, head.version + 1),
-        audit: { who, what, atMs },
+        audit: { who, what, atMs, sealedEdits },
         value: (position) => position,
       });
     });
@@ -149,12 +151,16 @@ export class ConsulStore implements Store {
     });
   }
 
-  audit(countMax: number): Promise<readonly AuditRecord[]> {
-    return this.#state.audit(countMax);
+  audit(countMax: number, search: AuditSearch = {}): Promise<readonly AuditRecord[]> {
+    return this.#state.audit(countMax, search);
   }
 
-  auditAfter(version: number, versionsMax: number): Promise<AuditSpan> {
-    return this.#state.auditAfter(version, versionsMax);
+  auditAfter(version: number, versionsMax: number, detail: AuditDetail = {}): Promise<AuditSpan> {
+    return this.#state.auditAfter(version, versionsMax, detail);
+  }
+
+  sealedEdits(version: number): Promise<string | undefined> {
+    return this.#state.sealedEdits(version);
   }
 
   onForeignWrite(listener: () => void): () => void {

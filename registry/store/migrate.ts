@@ -2,12 +2,12 @@
 // Epoch and version go on, so agents take what comes from Consul for the next version of what they have.
 import { existsSync } from "node:fs";
 import { auditLine } from "./audit-line.ts";
-import type { AuditEntry } from "./consul-audit.ts";
+import type { AdoptedEntry, AuditEntry } from "./consul-audit.ts";
 import { rowsOfMesh } from "./consul-rows.ts";
 import type { Beginning, ConsulStoreDeps } from "./consul-state.ts";
 import { type ConsulStoreOptions, openConsulStore } from "./open-consul.ts";
 import { embeddedFile, openSqlite } from "./open-embedded.ts";
-import type { Store, StoredRecord } from "./store.ts";
+import type { AuditRecord, Store } from "./store.ts";
 
 export interface Moved {
   readonly version: number;
@@ -55,21 +55,26 @@ async function beginningOf(store: Store): Promise<Beginning> {
   return {
     position: { epoch, version },
     rows: rowsOfMesh(state, await store.access()),
-    audit: byVersion(await store.audit(Number.MAX_SAFE_INTEGER)),
+    audit: await auditOf(store),
   };
 }
 
-/** `records`: newest first. */
-function byVersion(records: readonly StoredRecord[]): AuditEntry[] {
-  const entries = new Map<number, AuditEntry>();
-  for (const { what, changes, sealedEdits, ...record } of [...records].reverse()) {
-    const before = entries.get(record.version)?.what ?? [];
-    entries.set(record.version, {
-      ...record,
-      what: [...before, auditLine(what, changes, sealedEdits)],
-    });
-  }
-  return [...entries.values()];
+/** Oldest first. Only the sentences of the whole audit are in memory at once. */
+async function auditOf(store: Store): Promise<AdoptedEntry[]> {
+  const all = (await store.audit(Number.MAX_SAFE_INTEGER)).toReversed();
+  return [...Map.groupBy(all, ({ version }) => version)].map(([version, sentences]) => ({
+    ...entryOf(sentences),
+    async whole() {
+      const { records } = await store.auditAfter(version - 1, 1, { hasChanges: true });
+      return { ...entryOf(records), sealedEdits: await store.sealedEdits(version) };
+    },
+  }));
+}
+
+/** `records`: of one version, at least one. */
+function entryOf(records: readonly AuditRecord[]): AuditEntry {
+  const { version, who, atMs } = records[0] as AuditRecord;
+  return { version, who, atMs, what: records.map(({ what, changes }) => auditLine(what, changes)) };
 }
 
 const advising = (message: string, next: string): Error =>

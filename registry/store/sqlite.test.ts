@@ -2,8 +2,9 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { storeContract } from "../../test/contract/store.contract.ts";
+import { expectBoundOfKeptEdits, storeContract } from "../../test/contract/store.contract.ts";
 import { SqliteStore } from "./sqlite.ts";
+import { KEPT_CHANGES_MAX } from "./store.ts";
 
 storeContract(() => Promise.resolve(new SqliteStore({ path: ":memory:", epoch: 7 })));
 
@@ -15,6 +16,17 @@ async function inDirectory(run: (path: string) => Promise<void>): Promise<void> 
     rmSync(directory, { recursive: true });
   }
 }
+
+test("the kept resources are bounded", async () => {
+  const store = new SqliteStore({ path: ":memory:", epoch: 7 });
+  for (let expectVersion = 0; expectVersion < KEPT_CHANGES_MAX; expectVersion++)
+    await store.commit({
+      ...{ put: [], remove: [], putHosts: [], removeHosts: [], putAllocations: [] },
+      ...{ putDiscovered: [], removeDiscovered: [], expectVersion },
+      ...{ who: "ann", what: ["apply a"], atMs: 1, sealedEdits: "old" },
+    });
+  await expectBoundOfKeptEdits(store);
+});
 
 test("the epoch is kept when the file is opened again and rises when asked", async () => {
   await inDirectory(async (path) => {

@@ -5,7 +5,7 @@ import { DatabaseSync, type SQLInputValue, type StatementSync } from "node:sqlit
 import { serviceKey, taskKey } from "../../agent/api/discovered.ts";
 import { assert } from "../../agent/base/assert.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
-import { readAuditLine } from "./audit-line.ts";
+import { CHANGES_START, readAuditLine } from "./audit-line.ts";
 import { planJoins } from "./joins.ts";
 import { isRoutine } from "./routine-records.ts";
 import { SqliteState } from "./sqlite-state.ts";
@@ -13,7 +13,9 @@ import type {
   Access,
   AccessChange,
   Allocation,
+  AuditDetail,
   AuditRecord,
+  AuditSearch,
   AuditSpan,
   Commit,
   HostRecord,
@@ -27,7 +29,14 @@ import type {
   TokenRefusal,
   TokenUse,
 } from "./store.ts";
-import { DEAD_TOKEN_KEPT_MS, hostOfUse, keyOf, keyText, tableOfService } from "./store.ts";
+import {
+  DEAD_TOKEN_KEPT_MS,
+  hostOfUse,
+  KEPT_CHANGES_MAX,
+  keyOf,
+  keyText,
+  tableOfService,
+} from "./store.ts";
 
 /** The store keeps this many audit lines, rounded up to whole versions, and as many lines of operators beside them. */
 export const AUDIT_RECORDS_MAX = 10_000;
@@ -63,6 +72,15 @@ create table if not exists task (name text primary key, record text not null) st
 /** A copy of the operators' lines, which churn of hosts cannot evict. Older servers ignore it. */
 const OPERATORS_AUDIT = `create table if not exists operators_audit (id integer primary key autoincrement, version integer not null,
   at_ms integer not null, who text not null, what text not null) strict;`;
+/** Older servers ignore the table, and maintain the indexes. These spare each read a scan and a sort of the whole audit. */
+const KEPT_EDITS = `
+create table if not exists kept_edits (version integer primary key, sealed text not null) strict;
+create index if not exists audit_version on audit (version);
+create index if not exists operators_audit_version on operators_audit (version);
+`;
+/** In the statements below, ?1 is CHANGES_START, and ?2 is 1 if the changed fields are wanted. */
+const SENTENCE = "substr(what, 1, instr(what || ?1, ?1) - 1)";
+const AUDIT_COLUMNS = `id, version, at_ms, who, iif(?2, what, ${SENTENCE}) as line`;
 const WHOLE_AUDIT = `(select * from operators_audit where version < (select version from audit order by id limit 1)
   union all select * from audit)`;
 
@@ -76,7 +94,7 @@ interface AuditRow {
   readonly version: number;
   readonly at_ms: number;
   readonly who: string;
-  readonly what: string;
+  readonly line: string;
 }
 
 export class SqliteStore implements Store {
@@ -120,6 +138,7 @@ export class SqliteStore implements Store {
       this.#db.exec(SECRETS);
       this.#db.exec(SOURCES);
       this.#db.exec(OPERATORS_AUDIT);
+      this.#db.exec(KEPT_EDITS);
       this.#db.exec(GROUP_INDEX);
       this.#db.exec(`pragma user_version = ${SCHEMA_VERSION}`);
     });
@@ -147,6 +166,7 @@ export class SqliteStore implements Store {
       this.#writeAllocations(change.putAllocations);
       this.#writeDiscovered(change);
       this.#record(change, version);
+      if (change.sealedEdits !== undefined) this.#keepEdits(change.sealedEdits, version);
       this.#run("update position set version = ?", [version]);
       return ok(this.#position());
     });
@@ -206,6 +226,12 @@ export class SqliteStore implements Store {
         AUDIT_RECORDS_MAX,
       ]);
     }
+  }
+
+  #keepEdits(sealed: string, version: number): void {
+    this.#run("insert or replace into kept_edits values (?, ?)", [version, sealed]);
+    const newestDropped = "select version from kept_edits order by version desc limit 1 offset ?";
+    this.#run(`delete from kept_edits where version <= (${newestDropped})`, [KEPT_CHANGES_MAX]);
   }
 
   addToken(token: TokenRecord, what?: string): Promise<void> {
@@ -306,15 +332,17 @@ export class SqliteStore implements Store {
     return Promise.resolve(result);
   }
 
-  audit(countMax: number): Promise<readonly AuditRecord[]> {
-    const sql = `select * from ${WHOLE_AUDIT} order by version desc, id desc limit ?`;
-    return Promise.resolve(this.#all<AuditRow>(sql, countMax).map(auditRecordOf));
+  audit(countMax: number, search: AuditSearch = {}): Promise<readonly AuditRecord[]> {
+    const { who = null, text = null } = search;
+    const sql = `select ${AUDIT_COLUMNS} from ${WHOLE_AUDIT}
+      where (?3 is null or who = ?3) and (?4 is null or instr(${SENTENCE}, ?4) > 0) order by version desc, id desc limit ?5`;
+    return Promise.resolve(this.#auditRecords(sql, search, who, text, countMax));
   }
 
-  auditAfter(version: number, versionsMax: number): Promise<AuditSpan> {
-    const versions = `select distinct version from ${WHOLE_AUDIT} where version > ? order by version limit ?`;
-    const sql = `select * from ${WHOLE_AUDIT} where version in (${versions}) order by version, id`;
-    const records = this.#all<AuditRow>(sql, version, versionsMax).map(auditRecordOf);
+  auditAfter(version: number, versionsMax: number, detail: AuditDetail = {}): Promise<AuditSpan> {
+    const versions = `select distinct version from ${WHOLE_AUDIT} where version > ?3 order by version limit ?4`;
+    const sql = `select ${AUDIT_COLUMNS} from ${WHOLE_AUDIT} where version in (${versions}) order by version, id`;
+    const records = this.#auditRecords(sql, detail, version, versionsMax);
     const found = [...new Set(records.map((one) => one.version))];
     const isLast = found.length < versionsMax;
     // The table `audit` drops only its oldest rows, and numbers rows from 1.
@@ -327,6 +355,26 @@ export class SqliteStore implements Store {
     const kept = found.filter((one) => one < from).map((one) => [one, one] as const);
     if (from <= to) kept.push([from, to]);
     return Promise.resolve({ records, kept, isLast, wholeFrom });
+  }
+
+  #auditRecords(
+    sql: string,
+    { hasChanges = false }: AuditDetail,
+    ...values: SQLInputValue[]
+  ): AuditRecord[] {
+    return this.#all<AuditRow>(sql, CHANGES_START, Number(hasChanges), ...values).map(
+      ({ version, at_ms: atMs, who, line }) => ({
+        version,
+        atMs,
+        who,
+        ...readAuditLine(line, hasChanges),
+      }),
+    );
+  }
+
+  sealedEdits(version: number): Promise<string | undefined> {
+    const sql = "select sealed from kept_edits where version = ?";
+    return Promise.resolve(this.#one<{ sealed: string }>(sql, version)?.sealed);
   }
 
   /** One process has the file, so there is no other writer. */
@@ -416,11 +464,6 @@ export class SqliteStore implements Store {
     }
   }
 }
-
-const auditRecordOf = ({ version, at_ms: atMs, who, what }: AuditRow): AuditRecord => ({
-  ...{ version, atMs, who },
-  ...readAuditLine(what),
-});
 
 function tokenOf({ record, used_at_ms: usedAtMs }: TokenRow): TokenRecord {
   const token = JSON.parse(record) as TokenRecord;

@@ -3,14 +3,13 @@
 // several servers over one store never lose each other's changes: on `conflict`, read again and compute again.
 
 import type { StepChecks, StepContent, StepPhase } from "../../agent/api/adoption.ts";
-import type { AuditRecord } from "../../agent/api/audit.ts";
+import type { AuditFilter, AuditRecord } from "../../agent/api/audit.ts";
 import type { DiscoveredService, DiscoveredTask } from "../../agent/api/discovered.ts";
 import { matchesPattern } from "../../agent/api/join-token.ts";
 import type { TokenGroup } from "../../agent/api/operator-api.ts";
 import { groupOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/session.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
-import type { StoredRecord } from "./audit-line.ts";
 
 /** `epoch` rises when the whole was replaced, `version` with every change that agents can see. */
 export interface Position {
@@ -165,12 +164,22 @@ export interface Allocation {
   readonly source?: string;
 }
 
-export type { AuditRecord, StoredRecord };
+export type { AuditRecord };
+
+/** A store keeps the resources of this many changes for `meshctl undo`, at up to 64 KB each. */
+export const KEPT_CHANGES_MAX = 1_000;
+
+export interface AuditDetail {
+  /** Also load the changed fields, which take tens of KB a version at worst. Default: only the sentences. */
+  readonly hasChanges?: boolean;
+}
+
+export type AuditSearch = AuditDetail & Pick<AuditFilter, "who" | "text">;
 
 /** A part of the audit. A version may have no records, as when a source reports a task. */
 export interface AuditSpan {
   /** Whole versions, oldest first. */
-  readonly records: readonly StoredRecord[];
+  readonly records: readonly AuditRecord[];
   /** Ranges of versions of which no record is lost, oldest first. */
   readonly kept: readonly (readonly [from: number, to: number])[];
   /** Before this version the store keeps only operators' records. Absent: it has dropped none. */
@@ -223,6 +232,8 @@ export interface Commit extends DiscoveredChange {
   readonly who: string;
   readonly what: readonly string[];
   readonly atMs: number;
+  /** See registry/push/kept-edits.ts. The store keeps it apart from the audit, so that no read of the audit loads it. */
+  readonly sealedEdits?: string | undefined;
 }
 
 export interface TokenUse {
@@ -289,10 +300,12 @@ export interface Store {
   changeAccess<E extends string>(
     compute: (access: Access) => Result<AccessChange, E>,
   ): Promise<Result<AccessChange, E>>;
-  /** Newest first. */
-  audit(countMax: number): Promise<readonly StoredRecord[]>;
+  /** The newest records that match, newest first. */
+  audit(countMax: number, search?: AuditSearch): Promise<readonly AuditRecord[]>;
   /** The records of at most `versionsMax` versions after `version` that the store still has. */
-  auditAfter(version: number, versionsMax: number): Promise<AuditSpan>;
+  auditAfter(version: number, versionsMax: number, detail?: AuditDetail): Promise<AuditSpan>;
+  /** Commit.sealedEdits of that version. Undefined: it had none, or KEPT_CHANGES_MAX later commits had some. */
+  sealedEdits(version: number): Promise<string | undefined>;
   /** Calls back after another server's write came, which state() then shows. Returns how to end it. */
   onForeignWrite(listener: () => void): () => void;
   /** Shows `text` to the other servers over this store, in place of the one before, and returns theirs. A text goes soon after its

@@ -7,7 +7,9 @@ import { err, ok } from "../../agent/base/result.ts";
 import { auditLine } from "../../registry/store/audit-line.ts";
 import {
   type AccessChange,
+  type AuditSearch,
   type Commit,
+  KEPT_CHANGES_MAX,
   memberSince,
   type OperatorRecord,
   REPEAT_MAX_MS,
@@ -48,6 +50,16 @@ const TOKEN: TokenRecord = {
 const use = { secretSha256: "aa", host: "vm-1", atMs: 5000, observedAddress: "10.0.0.7" };
 
 let store: Store;
+
+/** `full` has the kept resources of versions 1 to KEPT_CHANGES_MAX, and is at the last of them. */
+export async function expectBoundOfKeptEdits(full: Store): Promise<void> {
+  await full.commit(change(KEPT_CHANGES_MAX));
+  expect(await full.sealedEdits(1)).toBeDefined();
+  await full.commit(change(KEPT_CHANGES_MAX + 1, { sealedEdits: "new" }));
+  const kept = await Promise.all([1, 2, KEPT_CHANGES_MAX + 2].map((one) => full.sealedEdits(one)));
+  expect(kept).toEqual([undefined, expect.any(String), "new"]);
+  await full.close();
+}
 
 export function storeContract(make: () => Promise<Store>): void {
   beforeEach(async () => {
@@ -189,13 +201,43 @@ function commitContract(): void {
     await store.commit(change(0, { what: ["apply a"] }));
     await store.commit(change(1, { what: [auditLine("apply b", changes), "two\nlines"] }));
     await store.commit(change(2, { what: ["apply d"] }));
-    expect((await store.auditAfter(1, 1)).records).toMatchObject([
+    expect((await store.auditAfter(1, 1, { hasChanges: true })).records).toMatchObject([
       { version: 2, what: "apply b", changes },
       { version: 2, what: "two\nlines" },
     ]);
     const { records } = await store.auditAfter(0, 9);
     expect(records.map(({ version }) => version)).toEqual([1, 2, 2, 3]);
     expect(await store.auditAfter(3, 9)).toEqual({ records: [], kept: [], isLast: true });
+  });
+
+  test("no read of the audit returns the kept resources, and none the changed fields unless asked", async () => {
+    const changes = [{ path: "spec.host", after: `"${"ä".repeat(30_000)}"` }];
+    const sealedEdits = "k".repeat(64_000);
+    await store.commit(change(0, { what: [auditLine("apply ä", changes)], sealedEdits }));
+    await store.commit(change(1, { what: ["two\nlines"] }));
+    const first = { version: 1, atMs: 1000, who: "admin", what: "apply ä" };
+    const second = { ...first, version: 2, what: "two\nlines" };
+    expect(await store.audit(9)).toEqual([second, first]);
+    expect((await store.auditAfter(0, 9)).records).toEqual([first, second]);
+    const [whole, detail] = [{ ...first, changes }, { hasChanges: true }];
+    expect(await store.audit(9, detail)).toEqual([second, whole]);
+    expect((await store.auditAfter(0, 9, detail)).records).toEqual([whole, second]);
+    expect([await store.sealedEdits(1), await store.sealedEdits(2)]).toEqual([
+      sealedEdits,
+      undefined,
+    ]);
+  });
+
+  test("a search of the audit returns only the newest matches, and reads no changed field as a sentence", async () => {
+    const what = [auditLine("apply shop/a", [{ path: "spec.host" }])];
+    for (const [i, who] of ["ann", "ann", "bob"].entries())
+      await store.commit(change(i, { who, what }));
+    await store.commit(change(3, { who: "ann" }));
+    const versions = async (countMax: number, search: AuditSearch) =>
+      (await store.audit(countMax, { ...search, hasChanges: true })).map(({ version }) => version);
+    expect(await versions(1, { who: "ann", text: "shop/" })).toEqual([2]);
+    expect(await versions(9, { who: "bob", text: "" })).toEqual([3]);
+    for (const text of ["spec.host", "SHOP", "%"]) expect(await versions(9, { text })).toEqual([]);
   });
 
   test("versions without audit lines count as kept, and hide no later record", async () => {
