@@ -97,7 +97,7 @@ function judged(
     report: report && figuresOf(report),
     noReport: reported?.ok === false ? reported.error : undefined,
     health: failures.length > 0 ? "failing" : warnings.length > 0 ? "degraded" : otherwise,
-    problems: [...failures, ...warnings].map(withoutUrlSecrets),
+    problems: [...failures, ...warnings].map((one) => withoutUrlSecrets(one)),
   };
 }
 

@@ -5,7 +5,7 @@ import { canonicalJson, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/session.ts";
 import { auditLine } from "../store/audit-line.ts";
 import type { Edit } from "./edits.ts";
-import { HIDDEN, isSecret, withoutUrlSecrets } from "./hidden-values.ts";
+import { HIDDEN, isRegex, isSecret, withoutUrlSecrets } from "./hidden-values.ts";
 
 const VALUE_CHARS_MAX = 400;
 const CHANGES_PER_RESOURCE_MAX = 12;
@@ -31,12 +31,17 @@ function partsOf(document: ResourceDocument | undefined): unknown {
   return { metadata: { labels, annotations }, spec: document?.spec ?? {} };
 }
 
-function* differences(before: unknown, after: unknown, path: string): Iterable<FieldChange> {
+function* differences(
+  before: unknown,
+  after: unknown,
+  path: string,
+  isOfRegex = false,
+): Iterable<FieldChange> {
   if (canonicalJson(before) === canonicalJson(after)) return;
   if (Array.isArray(before) && Array.isArray(after) && before.length === after.length) {
     for (const [i, one] of before.entries()) yield* differences(one, after[i], `${path}[${i}]`);
   } else if (isMapping(before) && isMapping(after)) yield* fieldDifferences(before, after, path);
-  else yield changeOf(path, before, after, shownJson);
+  else yield changeOf(path, before, after, (value) => shownJson(value, isOfRegex));
 }
 
 function* fieldDifferences(before: Mapping, after: Mapping, path: string): Iterable<FieldChange> {
@@ -44,7 +49,9 @@ function* fieldDifferences(before: Mapping, after: Mapping, path: string): Itera
   for (const name of new Set([...old.keys(), ...now.keys()])) {
     const [from, to] = [old.get(name), now.get(name)];
     const at = path === "" ? name : `${path}.${name}`;
-    if (!isSecret(name, before) && !isSecret(name, after)) yield* differences(from, to, at);
+    const isOfRegex = isRegex(name, before) && isRegex(name, after);
+    if (!isSecret(name, before) && !isSecret(name, after))
+      yield* differences(from, to, at, isOfRegex);
     else if (canonicalJson(from) !== canonicalJson(to)) yield changeOf(at, from, to, () => HIDDEN);
   }
 }
@@ -60,10 +67,11 @@ const changeOf = (
   ...(after === undefined ? {} : { after: cut(show(after)) }),
 });
 
-const shownJson = (value: unknown): string =>
+const shownJson = (value: unknown, isOfRegex: boolean): string =>
   JSON.stringify(value, function hide(this: unknown, name, inner: unknown) {
     if (isSecret(name, this)) return HIDDEN;
-    return typeof inner === "string" ? withoutUrlSecrets(inner) : inner;
+    if (typeof inner !== "string") return inner;
+    return withoutUrlSecrets(inner, name === "" ? isOfRegex : isRegex(name, this));
   });
 
 const cut = (text: string): string =>

@@ -2,7 +2,8 @@ import { expect, test } from "bun:test";
 import * as z from "zod";
 import { isMapping } from "../../agent/api/metadata.ts";
 import { SPEC_SCHEMAS } from "../../agent/api/parse-resource.ts";
-import { isSecret, withoutUrlSecrets } from "./hidden-values.ts";
+import { editLines } from "./edit-lines.ts";
+import { isSecret, withoutSecrets, withoutUrlSecrets } from "./hidden-values.ts";
 
 const SECRET_LIKE =
   /secret|token|passw|key|credential|header|cookie|bearer|env(?!oy)|body|inline|jwk|metadata|param|args|command/i;
@@ -40,4 +41,38 @@ test.each([
   ["https://ann:s3cret@idp/a@b?key=s3cret", "https://(hidden)@idp/a@b?(hidden)"],
 ])("an @ in %s uncovers no secret", (url, shown) => {
   expect(withoutUrlSecrets(url)).toBe(shown);
+});
+
+/** The audit's text for a new field, a changed field and a new mapping, and the page's text. */
+function shownTexts(spec: Record<string, string>, field: string): string[] {
+  const [metadata, kind] = [{ name: "a", namespace: "default" }, "VirtualService"] as const;
+  const of = (inner: unknown) => ({ apiVersion: "v1", kind, metadata, spec: { inner } });
+  const after = of(spec);
+  const earlier = [{ ...spec, [field]: undefined }, { ...spec, [field]: "/old" }, undefined];
+  const edits = earlier.map((one) => ({ before: of(one), after, subject: after }));
+  return [...editLines(edits), JSON.stringify(withoutSecrets(after))];
+}
+
+test.each([
+  ["jwksUri", "https://idp/keys?s3cret"],
+  ["uri", "/in?s3cret?a=b"],
+  ["jwksUri", "https://ann:s3cret?s3cret@idp/keys"],
+  ["jwksUri", "https://idp:8443?a@s3cret"],
+  ["regex", "/in\\?s3cret"],
+  ["regex", "/in?key=s3cret"],
+])("the audit and the page hide the secret of %s: %s", (field, text) => {
+  for (const shown of shownTexts({ [field]: text }, field)) {
+    expect(shown).toContain("(hidden)");
+    expect(shown).not.toContain("s3cret");
+  }
+});
+
+test.each([
+  ["regex", {}],
+  ["match", {}],
+  ["value", { type: "RegularExpression" }],
+])("the operator ? of a regular expression in %s stays visible", (field, others) => {
+  const regex = "(?i)/colou?r/?.*";
+  for (const shown of shownTexts({ ...others, [field]: regex }, field))
+    expect(shown).toContain(regex);
 });

@@ -20,15 +20,36 @@ export const isSecret = (name: string, holder: unknown): boolean =>
 export const isSecretPath = (path: string): boolean =>
   path.split(/[.[]/).some((name) => SECRET_FIELD.test(name) || CONDITION_VALUES.test(name));
 
+/** True if the field holds a regular expression. `match` is a text only in `uriRegexRewrite`. */
+export const isRegex = (name: string, holder: unknown): boolean =>
+  name === "regex" ||
+  name === "match" ||
+  (isMapping(holder) && holder["type"] === "RegularExpression");
+
+/** A question in a sentence ends before a space. */
+const QUERY = /\?(?:\S|[^?=]*=).*/s;
+/** In a regular expression, `?` is an operator unless it is escaped or a parameter follows. */
+const QUERY_OF_REGEX = /\?(?:(?<=\\\?)\S|[^?=]*=).*/s;
+/** In `//a:b?c@d`, the secret may be the password `b?c` or the query `c@d`. */
+const PASSWORD_OR_QUERY = /\/\/[^/?:]*:[^/?]*\?[^/]*@.*/s;
+
 /** A URL or a path in any field may carry a password, or a key in its query. Both may contain `@`, so the query goes first. */
-export const withoutUrlSecrets = (text: string): string =>
-  text.replace(/\?[^?=]*=.*/s, `?${HIDDEN}`).replace(/\/\/[^/]*@/g, `//${HIDDEN}@`);
+export const withoutUrlSecrets = (text: string, isOfRegex = false): string =>
+  text
+    .replace(PASSWORD_OR_QUERY, `//${HIDDEN}`)
+    .replace(isOfRegex ? QUERY_OF_REGEX : QUERY, `?${HIDDEN}`)
+    .replace(/\/\/[^/]*@/g, `//${HIDDEN}@`);
 
 /** Returns a copy of a JSON value with its secret texts hidden. Names of fields stay. A hidden text is marked if `earlier` has
  *  another text in its place, so that a diff shows the change. */
-export function withoutSecrets(value: unknown, earlier?: unknown, isHidden = false): unknown {
+export function withoutSecrets(
+  value: unknown,
+  earlier?: unknown,
+  isHidden = false,
+  isOfRegex = false,
+): unknown {
   if (typeof value === "string") {
-    const shown = isHidden ? HIDDEN : withoutUrlSecrets(value);
+    const shown = isHidden ? HIDDEN : withoutUrlSecrets(value, isOfRegex);
     const isChanged = shown !== value && typeof earlier === "string" && earlier !== value;
     return isChanged ? `${shown} (changed)` : shown;
   }
@@ -40,7 +61,8 @@ export function withoutSecrets(value: unknown, earlier?: unknown, isHidden = fal
   return Object.fromEntries(
     Object.entries(value).map(([name, inner]) => {
       const hides = name !== DRY_RUN && (isHidden || isSecret(name, value));
-      return [name, withoutSecrets(inner, isMapping(earlier) ? earlier[name] : undefined, hides)];
+      const old = isMapping(earlier) ? earlier[name] : undefined;
+      return [name, withoutSecrets(inner, old, hides, isRegex(name, value))];
     }),
   );
 }
