@@ -116,7 +116,9 @@ export async function openViews(server: ServerAddress, token: string) {
   const send = (path: string, headers: Record<string, string>, body?: string) =>
     new Promise<{ status: number; text: string; cookie: string; caching: string }>(
       (resolve, reject) => {
-        const options = { method: body ? "POST" : "GET", ca: [...server.trustBundle], headers };
+        // No pool: after a restart of the server, a pooled connection may be closed.
+        const connection = { agent: false, ca: [...server.trustBundle] };
+        const options = { method: body ? "POST" : "GET", headers, ...connection };
         const outgoing = request(`${server.url}/dashboard/${path}`, options, async (incoming) => {
           const text = Buffer.concat(await Array.fromAsync<Buffer>(incoming)).toString();
           const [cookie = ""] = (incoming.headers["set-cookie"]?.[0] ?? "").split(";");
