@@ -73,6 +73,21 @@ test("a host can neither steer the terminal, nor speak for another host or workl
   );
 });
 
+test("--method, --min-duration and --rate reach the agent", async () => {
+  records = [{ workload: "default/web", method: "POST", response_code: 200, duration: 300 }];
+  await meshctl(..."tap web --count 1 --method post --min-duration 250ms --rate 7".split(" "));
+  const filter = compileCallFilter(asked.at(-1)?.filter ?? "");
+  const shows = (method: string, duration: number): boolean => {
+    const destination = { ...UNKNOWN_PARTY, namespace: "default", workload: "web" };
+    const service = { host: "web.default.mesh" };
+    const ends = { source: UNKNOWN_PARTY, destination, service, security: "none" };
+    const call = recordedCall({ reporter: "destination", ...ends }, false, { method, duration });
+    return filter.ok && filter.value(call);
+  };
+  expect([shows("POST", 250), shows("POST", 249), shows("GET", 250)]).toEqual([true, false, false]);
+  expect(asked.at(-1)?.rate).toBe(7);
+});
+
 test("the output names the hosts that it does not cover", async () => {
   const { exitCode, err } = await meshctl("logs", "web", "--callers");
   expect(exitCode).toBe(1);
