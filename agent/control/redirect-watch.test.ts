@@ -9,7 +9,8 @@ const plan = {
   chains: [{ name: "in", table: "nat", entry: undefined, rules: [] }],
 } as unknown as RedirectPlan;
 
-function world() {
+/** `atStart`: the kernel when the watch begins. */
+function world(atStart: { refused?: undefined; uses?: undefined } = {}) {
   const told: string[] = [];
   const kernel = {
     refused: 0 as number | undefined,
@@ -79,6 +80,7 @@ function world() {
     }
     return told.splice(0);
   };
+  Object.assign(kernel, atStart);
   watch.begin(plan, undefined);
   return { kernel, seconds, watch };
 }
@@ -181,6 +183,11 @@ test("a guard whose holder died is made again", async () => {
   kernel.refused = undefined;
   const [what = "", ...then] = await seconds(5);
   expect([what.slice(0, 17), ...then]).toEqual(["the guard is gone", "repaired", "compared"]);
+});
+
+test("a guard or a chain that went between an agent's first comparison and its first look is made again", async () => {
+  for (const atStart of [{ refused: undefined }, { uses: undefined }])
+    expect(await world(atStart).seconds(5)).toEqual(["repaired", "compared"]);
 });
 
 test("refusals are told with their callers, and however many there are, at most every ten seconds", async () => {

@@ -134,6 +134,7 @@ export class RedirectWatch {
   begin(plan: RedirectPlan, openTable: string | undefined, hasChanged = false): void {
     if (hasChanged && this.#isComparing && this.#isIntact)
       this.#deps.log.warn("another program changed the redirect rules; they are restored");
+    const isFirst = this.#known.size === 0;
     this.#isIntact = true;
     this.#counters = [GUARD, COPY, openTable]
       .filter((table) => table !== undefined)
@@ -149,6 +150,8 @@ export class RedirectWatch {
     this.#isLegacy = /\d/.test(this.#knownLegacy);
     // A change since stop() may not have been compared.
     this.#isUnsure = hasChanged || this.#differences(this.#atStop).length > 0;
+    // The first time there is no earlier reading. What is missing now may have gone since the comparison.
+    this.#isUnsure ||= isFirst && [...this.#known.values()].includes("-");
     this.#hadGuard = counts.refused[0] !== undefined;
     this.#isStopped = false;
     this.#lookSoon(this.#isUnsure ? LOOK_AGAIN_MS : LOOK_EVERY_MS);
