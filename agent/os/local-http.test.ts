@@ -3,6 +3,7 @@ import { existsSync, mkdtempSync, rmSync, statSync } from "node:fs";
 import { connect, type Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { freePort } from "../../test/support/free-port.ts";
 import { CannotListen } from "./cannot-listen.ts";
 import { listenLocally, listenOn } from "./listening-socket.ts";
 import { type LocalServer, serveLocally } from "./local-http.ts";
@@ -105,11 +106,11 @@ test("a port that is taken, and a path that is too long, are told in words", asy
 });
 
 test("a body in pieces arrives whole, compressed if the client accepts that", async () => {
-  const path = unix("pieces.sock");
+  const port = await freePort();
   async function* body() {
     for (let i = 0; i < 20; i++) yield "x".repeat(50_000);
   }
-  const server = serveLocally(listenLocally(path), () => ({
+  const server = serveLocally(listenOn("127.0.0.1", port), () => ({
     status: 200,
     contentType: "text/plain",
     body: body(),
@@ -119,8 +120,7 @@ test("a body in pieces arrives whole, compressed if the client accepts that", as
     ["gzip;q=0", null],
     ["identity", null],
   ] as const) {
-    const reply = await fetch("http://agent/", {
-      unix: path,
+    const reply = await fetch(`http://127.0.0.1:${port}/`, {
       headers: { "accept-encoding": accepted },
     });
     expect([reply.headers.get("content-encoding"), (await reply.text()).length]).toEqual([
@@ -132,14 +132,14 @@ test("a body in pieces arrives whole, compressed if the client accepts that", as
 });
 
 test("a ninth answer in pieces ends the oldest one, and is sent whole", async () => {
-  const path = unix("streams.sock");
+  const port = await freePort();
   const mayEnd = Promise.withResolvers<void>();
   async function* body() {
     yield "first ";
     await mayEnd.promise;
     yield "last";
   }
-  const server = serveLocally(listenLocally(path), () => ({
+  const server = serveLocally(listenOn("127.0.0.1", port), () => ({
     status: 200,
     contentType: "text/plain",
     body: body(),
@@ -147,7 +147,7 @@ test("a ninth answer in pieces ends the oldest one, and is sent whole", async ()
   const texts: Promise<string>[] = [];
   for (let i = 0; i < 9; i++) {
     const headers = { "accept-encoding": "identity" };
-    const reply = await fetch("http://agent/", { unix: path, headers });
+    const reply = await fetch(`http://127.0.0.1:${port}/`, { headers });
     texts.push(reply.text().catch(() => "cut"));
   }
   mayEnd.resolve();

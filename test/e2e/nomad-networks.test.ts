@@ -246,7 +246,14 @@ suite("Nomad tasks", () => {
       const id = await allocationOf(name);
       await ask("POST", `/v1/client/allocation/${id}/restart`);
       await untilText('"Restarts":1', () => ask("GET", `/v1/allocation/${id}`));
-      await untilCalls(name, "v1-host");
+      await untilCalls(name, "v1-host").catch(async (cause: unknown) => {
+        const file = `${mesh.hosts.directory}/*/container-cgroups.json`;
+        const host = await onB(
+          `docker ps --no-trunc; cat ${file} || :; nft list ruleset | grep cgroup`,
+        );
+        const log = mesh.log("agent-b").split("\n").slice(-15);
+        throw new Error([cause, host.stdout, mesh.log("helper"), ...log].join("\n"));
+      });
     }
   });
 
