@@ -251,7 +251,11 @@ suite("Nomad tasks", () => {
         const host = await onB(
           `docker ps --no-trunc; cat ${file} || :; nft list ruleset | grep cgroup`,
         );
-        const log = mesh.log("agent-b").split("\n").slice(-15);
+        const log = mesh
+          .log("agent-b")
+          .split("\n")
+          .filter((line) => line.includes('"level"'))
+          .slice(-30);
         throw new Error([cause, host.stdout, mesh.log("helper"), ...log].join("\n"));
       });
     }
