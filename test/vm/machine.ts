@@ -217,6 +217,11 @@ function removeLeftovers(): void {
     }
     removeDisk(directory);
   }
+  // Left alone, thousands of cgroups pile up, and nft searches them all for each rule whose cgroup is gone.
+  const sweep = `for group in ${CGROUPS}/${PREFIX}* ${CGROUPS}/*/${PREFIX}*; do
+    [ -d "/proc/\${group##*-}" ] || find "$group" -depth -type d -delete
+  done`;
+  spawnSync("sh", ["-c", sweep]);
 }
 
 function killIfThere(pid: number): void {
