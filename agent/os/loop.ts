@@ -21,7 +21,7 @@ import {
   openLibc,
   PR_SET_TIMERSLACK,
 } from "./libc.ts";
-import { ALWAYS_WAKES, RUNTIME_TURNS } from "./runtime.ts";
+import { alwaysWakes, RUNTIME_TURNS } from "./runtime.ts";
 import type { Room } from "./shared-socket.ts";
 import { threadScheduling } from "./thread-scheduling.ts";
 import { WakeGathering } from "./wake-gathering.ts";
@@ -283,7 +283,7 @@ export class Loop implements Clock {
   /** How long the runtime's timers may wait, and how much sooner they may run. */
   get #tick(): { readonly tickMs: number; readonly slackMs: number } {
     const isUpkept = this.upkeep !== undefined && this.upkeep.dueMs < this.#now + RUNTIME_TICK_MS;
-    return isUpkept && ALWAYS_WAKES
+    return isUpkept && alwaysWakes()
       ? { tickMs: RUNTIME_TICK_UPKEPT_MS, slackMs: RUNTIME_TICK_SLACK_MS }
       : { tickMs: RUNTIME_TICK_MS, slackMs: 0 };
   }

@@ -7,7 +7,7 @@ export const isBun = "Bun" in globalThis;
  *  poller to a task and from there to JavaScript; with fewer turns each of its operations waits for our next wake-up. */
 export const RUNTIME_TURNS = isBun ? 1 : 3;
 /** Under Deno those turns do not always suffice. An idle data thread then took its next version only at its next tick, 5 s later. */
-export const ALWAYS_WAKES = isBun;
+export const alwaysWakes = (): boolean => isBun;
 
 /** RFC 8446 7.5, of its TLS sockets: Deno's have none up to 2.9.6. Datagrams between hosts are sealed by such keys. */
 export const exportsKeys = (): boolean => isBun;
