@@ -26,8 +26,7 @@ const REQUESTS_PER_SECOND = 60;
 const STARTS_AT_ONCE = 6;
 /** The changes go on for this long after the last host has started. */
 const CHURN_AFTER_MS = 20_000;
-/** At a load average of 100, a host may need several sessions for its last version. */
-const CURRENT_MAX_MS = 120_000;
+const CURRENT_MAX_MS = 30_000;
 
 /** Without a probe a host is an endpoint from its join on, and callers retry past it. Their retries are few, so hosts then start one by one. */
 export async function traffic(
