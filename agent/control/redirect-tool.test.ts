@@ -96,7 +96,7 @@ test("a container in the host's network gets a rule by its cgroup, and is named 
   const planWith = async (cgroupOf: NonNullable<HostOwners["cgroupOf"]>): Promise<string> => {
     const runner = {
       ...given.runner,
-      run: async () => ({ code: 0, stdout: '{"nftables":[]}', stderr: "" }),
+      run: async () => ({ code: 0, stdout: "", stderr: "" }),
     };
     const owners = { ...given.owners, cgroupOf, cgroupOfContainer: () => "docker/1f0c" };
     const outcome = await runRedirect("plan", settings, { ...given, owners, runner });

@@ -31,7 +31,7 @@ afterEach(() => rmSync(stateDir, { recursive: true }));
 const runner = {
   run: async ([program]: string[]) => ({
     code: 0,
-    stdout: program === "nft" ? '{"nftables":[]}' : "[]",
+    stdout: program === "nft" ? "" : "[]",
     stderr: "",
   }),
   detach: () => {

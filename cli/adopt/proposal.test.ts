@@ -7,7 +7,7 @@ import { writeProposal } from "../../agent/policy/adopt/write.ts";
 import { Containers } from "./containers.ts";
 import { gather } from "./observe.ts";
 import { standingIn, withStanding } from "./standing.ts";
-import { parseTally, readTally } from "./tally.ts";
+import { readTally } from "./tally.ts";
 
 const TIMES = { from: "2026-12-24T13:00:00.000Z", until: "2026-12-24T14:00:00.000Z" };
 const listener = (program: string, port: number, more: object = {}) => ({
@@ -154,18 +154,19 @@ test("a file that is no observation is refused with its place", () => {
   expect(hostile).toEqual({ ok: false, error: "host: must be a host's name" });
 });
 
-test("sets of nft that hold nothing yet are read as no calls", () => {
-  const text = JSON.stringify({ nftables: [{ metainfo: {} }, { set: { name: "in4" } }] });
-  expect(parseTally(text)).toEqual({
+const listing = (...texts: string[]) => readTally(async () => texts.shift());
+const EMPTY_TALLY = "table inet t {\n\tset in4 {\n\t\tflags dynamic\n\t}\n}\n";
+
+test("sets of nft that hold nothing yet are read as no calls", async () => {
+  expect(await listing(EMPTY_TALLY)).toEqual({
     ...{ received: [], opened: [] },
     ...{ openings: [], published: [], ofContainers: [] },
   });
 });
 
-test("a listing that Ctrl-C has cut short is repeated, so the observation is not lost", async () => {
-  const read = (...texts: string[]) => readTally(async () => texts.shift());
-  expect(await read("", '{"nftables":[]}')).toMatchObject({ received: [] });
-  await expect(read("", '{"nft')).rejects.toThrow("cut off after 5 characters");
+test("a listing that failed is repeated, so the observation is not lost", async () => {
+  expect(await listing("", EMPTY_TALLY)).toMatchObject({ received: [] });
+  await expect(listing("", "table inet t {")).rejects.toThrow("cut off after 14 characters");
 });
 
 test("connections that are older than the watch count once, by both their ends", () => {

@@ -2,6 +2,7 @@
 // kernel removes the table (`flags owner`, Linux 5.12, nft 1.0). Calls of a millisecond are counted too, which a look at open sockets would miss.
 import { type ChildProcess, spawn } from "node:child_process";
 import { OPENINGS, type Opening } from "../../agent/api/observation.ts";
+import { type ListedTable, parseListing } from "../../agent/base/nft-listing.ts";
 import { runProgram } from "../check/reading/program.ts";
 import { CommandFailure } from "../failure.ts";
 import { publishedText, tableText } from "./tally-rules.ts";
@@ -117,10 +118,7 @@ export class Tally {
   }
 
   async #list(withinMs = ANSWERS_WITHIN_MS): Promise<string | undefined> {
-    const { code, stdout } = await runProgram(
-      ["nft", "-j", "list", "table", "inet", TABLE],
-      withinMs,
-    );
+    const { code, stdout } = await runProgram(["nft", "list", "table", "inet", TABLE], withinMs);
     return code === 0 ? stdout : undefined;
   }
 
@@ -129,41 +127,22 @@ export class Tally {
   }
 }
 
-/** Lists again after a failure: Ctrl-C can cut a listing short although nft reports success, and a busy host may need longer. */
+/** Lists again after a failure: Ctrl-C ends a running nft too, and a busy host may need longer. */
 export async function readTally(
   list: (withinMs: number) => Promise<string | undefined>,
 ): Promise<Counted> {
   let reason = "";
   for (const withinMs of [ANSWERS_WITHIN_MS, RETRY_WITHIN_MS]) {
     const text = await list(withinMs);
-    try {
-      if (text !== undefined) return parseTally(text);
-      reason = "the nft process that counts them has ended";
-    } catch (cause) {
-      if (!(cause instanceof SyntaxError)) throw cause;
-      reason = `nft's listing is cut off after ${text?.length} characters`;
-    }
+    const listed = parseListing(text ?? "");
+    if (listed.ok && listed.value[0] !== undefined) return countedIn(listed.value[0]);
+    reason = listed.ok ? "the nft process that counts them has ended" : listed.error;
   }
   throw new CommandFailure(`failed to read the counted calls: ${reason}`, "start the watch again");
 }
 
-type Key = readonly (string | number)[];
-
-interface Listing {
-  readonly nftables?: readonly {
-    readonly set?: {
-      readonly name: string;
-      readonly elem?: readonly {
-        readonly elem?: {
-          readonly val?: number | { readonly concat?: Key };
-          readonly counter?: { readonly packets: number };
-        };
-      }[];
-    };
-  }[];
-}
-
-const protocolOf = (word: unknown): Protocol => (word === "udp" || word === 17 ? "udp" : "tcp");
+const protocolOf = (word: string | undefined): Protocol =>
+  word === "udp" || word === "17" ? "udp" : "tcp";
 
 /** `held` counts packets, so each of them counts as one call, and only if no first packet was seen. */
 function withHeld(begun: readonly Crossing[], held: readonly Crossing[]): readonly Crossing[] {
@@ -175,18 +154,12 @@ function withHeld(begun: readonly Crossing[], held: readonly Crossing[]): readon
   ];
 }
 
-/** As `nft -j list table` writes it. */
-export function parseTally(text: string): Counted {
-  const sets = ((JSON.parse(text) as Listing).nftables ?? []).flatMap(({ set }) => set ?? []);
+function countedIn({ sets }: ListedTable): Counted {
   /** Of both families. */
   const elements = (wanted: string) =>
-    sets
-      .filter(({ name }) => [wanted, `${wanted}4`, `${wanted}6`].includes(name))
-      .flatMap(({ elem = [] }) => elem)
-      .flatMap(({ elem: { val, counter } = {} }) => {
-        const key: Key | undefined = typeof val === "number" ? [val] : val?.concat;
-        return key === undefined || key.at(-1) === 0 ? [] : [{ key, count: counter?.packets ?? 0 }];
-      });
+    [wanted, `${wanted}4`, `${wanted}6`]
+      .flatMap((name) => sets.get(name) ?? [])
+      .flatMap(({ key, packets }) => (key.at(-1) === "0" ? [] : [{ key, count: packets }]));
   const opened = (set: string) =>
     elements(set).map(({ key: [uid, to, port], count }) => ({
       ...{ uid: Number(uid), to: String(to), port: Number(port), count },

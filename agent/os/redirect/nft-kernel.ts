@@ -1,26 +1,12 @@
 // nft: the plan made so in one transaction, taken away, compared by the stamps its rules carry.
 import { isIpv6Text } from "../../base/ip-text.ts";
+import { parseListing } from "../../base/nft-listing.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import { NFT_TABLE, nftChains, nftElement, nftSet, nftText } from "./nft.ts";
 import type { RedirectPlan } from "./plan.ts";
 import { failure } from "./refusal.ts";
 import type { Runner } from "./runner.ts";
 import { readStamp } from "./stamp.ts";
-
-interface Concat {
-  readonly concat: readonly (string | number)[];
-}
-type Value = Concat | string | number;
-interface Listing {
-  readonly nftables: readonly {
-    readonly chain?: { readonly name: string };
-    readonly rule?: { readonly chain: string; readonly comment?: string };
-    readonly set?: {
-      readonly name: string;
-      readonly elem?: readonly (Value | { readonly elem: { readonly val: Value } })[];
-    };
-  }[];
-}
 
 /** What the kernel holds of one table. */
 export interface TableView {
@@ -32,41 +18,30 @@ export interface TableView {
 
 /** nft lists a protocol by its number where the host has no /etc/protocols (IANA's numbers, RFC 5237). */
 const PROTOCOLS: Readonly<Record<string, string>> = { 6: "tcp", 17: "udp" };
-const protocolName = (part: string | number, at: number): string =>
-  at === 1 ? (PROTOCOLS[part] ?? `${part}`) : `${part}`;
-
-function elementText(value: Value): string {
-  if (typeof value !== "object") return `${value}`;
-  return value.concat.map(protocolName).join(" . ");
-}
+const elementText = (key: readonly string[]): string =>
+  key.map((part, at) => (at === 1 ? (PROTOCOLS[part] ?? part) : part)).join(" . ");
 
 /** undefined: there is no such table. */
 export async function readTable(
   runner: Runner,
   table = NFT_TABLE,
 ): Promise<Result<TableView | undefined, string>> {
-  const argv = ["nft", "-j", "list", "table", ...table.split(" ")];
+  const argv = ["nft", "list", "table", ...table.split(" ")];
   const ran = await runner.run(argv);
   // A kernel without nf_tables holds no table either.
   if (ran.code !== 0)
     return /No such file or directory|Protocol not supported/.test(ran.stderr)
       ? ok(undefined)
       : err(failure(argv, ran));
-  const chains = new Map<string, string[]>();
-  const sets = new Map<string, Set<string>>();
-  for (const { chain, rule, set } of (JSON.parse(ran.stdout) as Listing).nftables) {
-    if (chain !== undefined) chains.set(chain.name, []);
-    if (rule !== undefined) chains.get(rule.chain)?.push(readStamp(rule.comment ?? ""));
-    if (set !== undefined) {
-      sets.set(
-        set.name,
-        new Set(
-          set.elem?.map((e) => elementText(typeof e === "object" && "elem" in e ? e.elem.val : e)),
-        ),
-      );
-    }
-  }
-  return ok({ chains, sets });
+  const listed = parseListing(ran.stdout);
+  if (!listed.ok) return listed;
+  const { chains = [], sets = [] } = listed.value[0] ?? {};
+  return ok({
+    chains: new Map(chains.map(({ name, rules }) => [name, rules.map(readStamp)])),
+    sets: new Map(
+      [...sets].map(([name, all]) => [name, new Set(all.map(({ key }) => elementText(key)))]),
+    ),
+  });
 }
 
 const plannedElements = (plan: RedirectPlan, family: string): string[] =>

@@ -1,5 +1,5 @@
 // Each rule carries a short hash of its own text as a comment, so that "is what the kernel has what we planned" needs no
-// parsing of a firewall's output format, which differs from version to version.
+// parsing of rules, whose format differs from version to version.
 
 const STAMP = /ironmesh:([0-9a-f]{8})/;
 

@@ -1,4 +1,6 @@
-// What the host's firewall holds, ours and everybody's: iptables as its save programs print it, native nft tables as JSON. Read only.
+// What the host's firewall holds, ours and everybody's: iptables as its save programs print it, and nft's tables. Read only.
+
+import { type ListedTable, parseListing } from "../../../agent/base/nft-listing.ts";
 import { err, ok, type Result } from "../../../agent/base/result.ts";
 import { AS_ROOT, type Unseen } from "../finding.ts";
 import { type Finished, runProgram } from "./program.ts";
@@ -37,7 +39,7 @@ export async function readFirewall(timeoutMs: number): Promise<Result<Firewall, 
   const variants = ["nft", ...(hasLegacyTables() ? ["legacy"] : [])];
   const programs = variants.flatMap((variant) => [`iptables-${variant}`, `ip6tables-${variant}`]);
   const [nft, ...saved] = await Promise.all([
-    runProgram(["nft", "-j", "-t", "list", "ruleset"], timeoutMs),
+    runProgram(["nft", "-y", "-t", "list", "ruleset"], timeoutMs),
     ...programs.map((program) => runProgram([`${program}-save`], timeoutMs)),
   ]);
   const all = [nft, ...saved];
@@ -47,8 +49,10 @@ export async function readFirewall(timeoutMs: number): Promise<Result<Firewall, 
   );
   if (refused !== undefined) return err(AS_ROOT);
   if (nft.code !== 0 && nft.code !== 127) return err(failed("nft list ruleset", nft));
+  const listed = parseListing(nft.stdout);
+  if (!listed.ok) return err({ why: listed.error, next: "run the check again" });
   return ok({
-    nft: nft.code === 0 ? parseNft(nft.stdout) : [],
+    nft: listed.value.flatMap(nftChainsOf),
     // A host without IPv6 may have no ip6tables that works: what it does not tell is not there.
     iptables: saved.flatMap(({ code, stdout }, i) =>
       code === 0 ? parseSaved(programs[i] ?? "", stdout) : [],
@@ -86,51 +90,16 @@ export function parseSaved(program: string, text: string): readonly SavedTable[]
   }));
 }
 
-interface NftListing {
-  readonly nftables?: readonly {
-    readonly chain?: {
-      readonly family: string;
-      readonly table: string;
-      readonly name: string;
-      readonly hook?: string;
-      readonly type?: string;
-      readonly prio?: number;
+/** Not `ct status dnat`, which only asks. */
+const TURN = /(?<!ct status (?:[!=]+ )?)(?<!\S)(?:redirect|dnat|tproxy|accept|drop)(?![^\s,])/g;
+const CALL = /\b(?:jump|goto) ([^\s,{]+)/g;
+
+export const nftChainsOf = ({ name: table, chains }: ListedTable): readonly NftChain[] =>
+  chains.map(({ name, base, rules }) => {
+    const text = rules.join("\n").replace(/"[^"]*"/g, "");
+    return {
+      ...{ table, name, hook: base?.hook, type: base?.type, priority: base?.priority },
+      turns: text.replace(CALL, "").match(TURN) ?? [],
+      calls: [...text.matchAll(CALL)].map(([, called = ""]) => called),
     };
-    readonly rule?: {
-      readonly family: string;
-      readonly table: string;
-      readonly chain: string;
-      readonly expr?: readonly Readonly<Record<string, unknown>>[];
-    };
-  }[];
-}
-
-const TURNS = ["redirect", "dnat", "tproxy", "accept", "drop"];
-
-export function parseNft(text: string): readonly NftChain[] {
-  const chains = new Map<string, NftChain & { turns: string[]; calls: string[] }>();
-  for (const { chain, rule } of (JSON.parse(text) as NftListing).nftables ?? []) {
-    if (chain !== undefined) {
-      const { family, table, name, hook, type, prio: priority } = chain;
-      chains.set(`${family} ${table} ${name}`, {
-        ...{ table: `${family} ${table}`, name, hook, type, priority },
-        ...{ turns: [], calls: [] },
-      });
-    }
-    const into = rule && chains.get(`${rule.family} ${rule.table} ${rule.chain}`);
-    for (const step of rule?.expr ?? []) readStep(step, into);
-  }
-  return [...chains.values()];
-}
-
-function readStep(
-  step: Readonly<Record<string, unknown>>,
-  into: { turns: string[]; calls: string[] } | undefined,
-): void {
-  for (const [verb, what] of Object.entries(step)) {
-    if (TURNS.includes(verb)) into?.turns.push(verb);
-    if (verb !== "jump" && verb !== "goto") continue;
-    const { target } = (what ?? {}) as { readonly target?: unknown };
-    if (typeof target === "string") into?.calls.push(target);
-  }
-}
+  });

@@ -8,7 +8,7 @@ import { decode, encode } from "dns-packet";
 import { bareFacts } from "../../../test/support/check-facts.ts";
 import { findingsOf } from "../all-checks.ts";
 import { confinedIn } from "./callers.ts";
-import { parseNft, parseSaved } from "./firewall.ts";
+import { nftChainsOf, parseSaved } from "./firewall.ts";
 import { readHost, readKernel } from "./host.ts";
 import { askResolver, readResolvConf } from "./names.ts";
 import { openFilesMaxOf, readProcess, readProcesses } from "./processes.ts";
@@ -86,18 +86,13 @@ test("what iptables-save prints becomes tables, chains and rules", () => {
 });
 
 test("what nft lists becomes chains with what they do", () => {
-  const at = { family: "inet", table: "mine" };
-  const text = JSON.stringify({
-    nftables: [
-      { metainfo: {} },
-      { table: { family: "inet", name: "mine" } },
-      { chain: { ...at, name: "out", type: "nat", hook: "output", prio: -150 } },
-      { chain: { ...at, name: "way" } },
-      { rule: { ...at, chain: "out", expr: [{ match: {} }, { jump: { target: "way" } }] } },
-      { rule: { ...at, chain: "way", expr: [{ redirect: { port: 1 } }] } },
-    ],
-  });
-  expect(parseNft(text)).toEqual([
+  const base = { type: "nat", hook: "output", priority: -150, policy: "accept" };
+  const asking = 'ct status dnat ip daddr @drop counter comment "no redirect here"';
+  const chains = [
+    { name: "out", base, rules: [asking, "tcp dport vmap { 80 : jump way, 81 : return }"] },
+    { name: "way", rules: ["tcp dport 80 redirect to :1"] },
+  ];
+  expect(nftChainsOf({ name: "inet mine", chains, sets: new Map() })).toEqual([
     {
       ...{ table: "inet mine", name: "out", hook: "output", type: "nat", priority: -150 },
       ...{ turns: [], calls: ["way"] },

@@ -118,7 +118,7 @@ export class Company {
     const [a, b] = this.#machines;
     for (const machine of [a, b])
       await machine.sh(
-        "systemd-run -q --unit=adopt -p StandardError=file:/root/watch.log meshctl adopt --observe --for 1h --save /root/seen.json; until test -e /root/seen.json; do sleep 0.1; done",
+        "systemd-run -q --unit=adopt -p StandardError=file:/root/watch.log meshctl adopt --observe --for 1h --save /root/seen.json; until test -e /root/seen.json; do systemctl -q is-active adopt || { cat /root/watch.log; exit 1; }; sleep 0.1; done",
       );
     await this.ask();
     for (const machine of [a, b]) {
