@@ -38,7 +38,7 @@ export const tapperOf = (namespace: string): Role => `${TAP}${namespace}`;
 export const tappedBy = (roles: readonly Role[]): string[] =>
   roles.filter((role) => role.startsWith(TAP)).map((role) => role.slice(TAP.length));
 
-/** Whether these roles may see single calls of a namespace, by `meshctl tap` or `meshctl logs`. A writer may not. */
+/** Whether these roles may see single calls of a namespace, by `meshctl tap`, `logs` or `explain ID`. A writer may not. */
 export const mayTap = (roles: readonly Role[], namespace: string): boolean =>
   isAdmin(roles) || roles.includes(tapperOf("*")) || roles.includes(tapperOf(namespace));
 

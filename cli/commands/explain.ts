@@ -38,7 +38,7 @@ export const addExplain: AddCommand = (program, around) => {
     .command("explain [id]")
     .summary("why a call is refused, and the line that would admit it")
     .description(
-      "With an id (x-ironmesh-decision of an answer, `decision` in an agent's log): why that call was refused, from the host that refused it. With --from and --to: whether a call would pass, by the code that enforces the policies. Shows each rule with the clause that fails first. Exit code 1: not found, or --from may not call --to.",
+      "With an id (x-ironmesh-decision of an answer, `decision` in an agent's log): why that call was refused, from the host that refused it; this needs the tap role of the called namespace. With --from and --to: whether a call would pass, by the code that enforces the policies. Shows each rule with the clause that fails first. Exit code 1: not found, or --from may not call --to.",
     )
     .option("--from <caller>", "workload, namespace/name, service, SPIFFE ID, host, or `plaintext`")
     .option("--to <called>", "service, workload, namespace/name or SPIFFE ID")

@@ -11,10 +11,10 @@ import {
   withoutParameters,
 } from "../../agent/api/recordings.ts";
 import { mayTap, type Role, tapperOf } from "../../agent/api/roles.ts";
-import { Budgets } from "../../agent/base/budgets.ts";
 import type { Clock } from "../../agent/base/clock.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { refuse, tooSoon } from "../http/answers.ts";
+import { auditReading } from "../http/call-audit.ts";
 import type { Limits } from "../http/limits.ts";
 import type { Bindings } from "../http/peer.ts";
 import { compiledOn, findDecision } from "../push/find-decision.ts";
@@ -39,16 +39,14 @@ export interface RecorderDeps {
 
 type Env = { Bindings: Bindings; Variables: { operator: string; roles: readonly Role[] } };
 
-/** As for a tap, the audit gets one record for each hour of reading. */
-const AUDITED = { burst: 1, regainMs: 3_600_000 };
-const AUDIT_LINE = "read recorded and refused calls on the page, for up to an hour";
 const NOT_KEPT =
   "this server has no such recording: it records an edge from 5 % of failed or refused calls, and keeps that for a day or until it restarts";
 
 export function recorderRoutes(deps: RecorderDeps) {
   const { hub, mesh, recordings, clock } = deps;
   const refusals = new Refusals(hub, clock);
-  const audited = auditor(deps);
+  const audited = async (c: Context<Env>, page: object): Promise<Response> =>
+    (await auditReading(c, c.get("operator"), deps)) ?? c.json(page);
   const operator = onlySessions(deps);
   return new Hono<Env>()
     .get("/recordings", operator, (c) => {
@@ -98,24 +96,6 @@ const onlySessions = ({ sessions, limits }: RecorderDeps) =>
     const waitMs = limits.poll(session.operator);
     return waitMs > 0 ? tooSoon(c, waitMs, "too many requests by this operator") : next();
   });
-
-/** Answers with `page` once the audit has the reading. It rejects if the store is away, so nothing is read unrecorded. */
-function auditor({ mesh, limits, clock }: RecorderDeps) {
-  const budgets = new Budgets(AUDITED, clock);
-  return async (c: Context<Env>, page: object): Promise<Response> => {
-    const who = c.get("operator");
-    if (budgets.isWhole(who)) {
-      const waitMs = limits.write(who);
-      if (waitMs > 0) return tooSoon(c, waitMs, "too many requests by this operator");
-      const change = { putOperators: [], removeOperators: [], removeTokens: [] };
-      await mesh.changeAccess(() =>
-        ok({ ...change, who, atMs: clock.wallMs(), what: [AUDIT_LINE] }),
-      );
-      budgets.take(who);
-    }
-    return c.json(page);
-  };
-}
 
 /** The server's own copies come first, because the host may have dropped the decision. The error says what to do. */
 async function findRefusal(

@@ -3,6 +3,7 @@ import { type Context, Hono } from "hono";
 import * as z from "zod";
 import type { DecisionAnswer } from "../../agent/api/decisions.ts";
 import type { ExplainAnswer, ExplainQuestion, ExplainRefusal } from "../../agent/api/explain.ts";
+import { mayTap, tapperOf } from "../../agent/api/roles.ts";
 import { err, type Result } from "../../agent/base/result.ts";
 import { answerQuestion } from "../../agent/policy/explain/answer-question.ts";
 import { meshDirectory } from "../push/explain-mesh.ts";
@@ -10,8 +11,11 @@ import { findDecision } from "../push/find-decision.ts";
 import { withoutHeaderValues } from "../push/hidden-values.ts";
 import type { Hub } from "../push/hub.ts";
 import type { Mesh } from "../push/mesh.ts";
+import { inert } from "../push/recall.ts";
+import { namespaceOf } from "../push/refusal-view.ts";
 import { BODY_BYTES_MAX, bounded, readBody, refuse } from "./answers.ts";
-import type { Bindings } from "./peer.ts";
+import { auditReading, type CallAuditDeps } from "./call-audit.ts";
+import type { OperatorEnv } from "./only-operators.ts";
 
 export interface ExplainDeps {
   readonly hub: Hub;
@@ -43,20 +47,38 @@ const STATUS = {
   invalid_question: 400,
 } as const satisfies Record<ExplainRefusal["code"], number>;
 
-export function explainRoutes({ hub, mesh }: ExplainDeps) {
-  return new Hono<{ Bindings: Bindings }>()
-    .get("/v1/decisions/:id", async (c) => {
-      const found = await findDecision({ hub, mesh: mesh.settings }, c.req.param("id"));
-      if (found.ok) return c.json(found.value satisfies DecisionAnswer);
-      const { code, message, next } = found.error;
-      return refuse(c, code === "invalid_id" ? 400 : 404, code, message, { next });
-    })
+export function explainRoutes(deps: ExplainDeps & CallAuditDeps) {
+  return new Hono<OperatorEnv>()
+    .get("/v1/decisions/:id", (c) => showDecision(c, deps, c.req.param("id")))
     .post("/v1/explain", bounded(BODY_BYTES_MAX), async (c) => {
       const body = await readBody(c, question);
       if (!body.ok) return body.error;
-      const answer = answered(c, { hub, mesh }, body.value);
+      const answer = answered(c, deps, body.value);
       return answer.ok ? c.json(answer.value) : answer.error;
     });
+}
+
+const WITHOUT_ROLE =
+  "ask an admin for the role. `meshctl explain --from CALLER --to CALLED` tests a call without it";
+
+/** A decision is a single call, and ids are counted, so a reader could list them. It needs the role and the audit record of a tap. */
+async function showDecision(
+  c: Context<OperatorEnv>,
+  deps: ExplainDeps & CallAuditDeps,
+  id: string,
+): Promise<Response> {
+  const found = await findDecision({ hub: deps.hub, mesh: deps.mesh.settings }, id);
+  if (!found.ok) {
+    const { code, message, next } = found.error;
+    return refuse(c, code === "invalid_id" ? 400 : 404, code, message, { next });
+  }
+  const namespace = namespaceOf(found.value.record);
+  if (!mayTap(c.get("roles"), namespace)) {
+    const message = `this call needs the role ${inert(tapperOf(namespace))} or admin`;
+    return refuse(c, 403, "forbidden", message, { next: WITHOUT_ROLE });
+  }
+  const refusal = await auditReading(c, c.get("operator"), deps);
+  return refusal ?? c.json(found.value satisfies DecisionAnswer);
 }
 
 /** For the dashboard's graph: only who calls whom, as a URL names them. */

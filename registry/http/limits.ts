@@ -33,6 +33,8 @@ export const WRITES: Budget = { burst: 2_000, regainMs: 1_000 };
 const WRITE_REQUEST_COST = 10;
 /** Polls of one operator's watches, each of which asks agents. A watch polls twice a second. */
 const POLLS: Budget = { burst: 100, regainMs: 50 };
+/** As for a tap, the audit gets one record for each hour in which an operator reads single calls. */
+const READINGS: Budget = { burst: 1, regainMs: 3_600_000 };
 /** A session begins with all that the agent lacks. */
 export const SESSIONS: Budget = { burst: 30, regainMs: 2_000 };
 /** Each is a version that every agent gets. */
@@ -47,6 +49,8 @@ export const SAID: Budget = { burst: 8_192, regainMs: 10 };
 const saidCost = (bytes: number): number => 1 + Math.floor(bytes / 1_024);
 
 export class Limits {
+  /** By operator. A whole budget means that the next reading needs an audit record. */
+  readonly readings: Budgets;
   readonly #connections: Budgets;
   readonly #requests: Budgets;
   readonly #certificates: Budgets;
@@ -65,6 +69,7 @@ export class Limits {
   readonly #said: Budgets;
 
   constructor(clock: Pick<Clock, "nowMs">) {
+    this.readings = new Budgets(READINGS, clock);
     this.#connections = new Budgets(CONNECTIONS, clock);
     this.#requests = new Budgets(REQUESTS, clock);
     this.#certificates = new Budgets(CERTIFICATES, clock);

@@ -13,6 +13,7 @@ const NEEDS: { readonly [route: string]: Need } = {
   "GET /v1/resources": "read",
   "POST /v1/validate": "read",
   "POST /v1/explain": "read",
+  // The route then asks for the tap role of the namespace that the decision names.
   "GET /v1/decisions/:id": "read",
   "GET /v1/status": "read",
   "GET /v1/members": "read",

@@ -1,7 +1,7 @@
 // From an operator's question to the host that made the decision and back, over real sessions.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { type DecisionAnswer, hostTag, SPEAKS_DECISIONS } from "../../agent/api/decisions.ts";
-import type { MeshStatus } from "../../agent/api/operator-api.ts";
+import type { AuditResponse, MeshStatus, OperatorResponse } from "../../agent/api/operator-api.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { DecisionBook } from "../../agent/observe/decision-book.ts";
 import type { Authorization } from "../../agent/policy/authorization-rules.ts";
@@ -66,6 +66,9 @@ beforeAll(async () => {
   mesh = await ReportingMesh.start();
   await mesh.declare("vm1", "web");
   await mesh.declare("vm2", "shop");
+  await mesh.joinAs("vm1", "10.0.0.1", { speaks: [SPEAKS_DECISIONS] }, "web");
+  // The first reading makes a version for the audit. It comes early, so that vm1 runs the newest number in the tests.
+  await told(answerOf("vm1", await position()));
   await mesh.apply([
     {
       apiVersion: "security.istio.io/v1",
@@ -74,7 +77,6 @@ beforeAll(async () => {
       spec: {},
     },
   ]);
-  await mesh.joinAs("vm1", "10.0.0.1", { speaks: [SPEAKS_DECISIONS] }, "web");
   await mesh.join("vm2", "10.0.0.2", "shop");
 });
 afterAll(() => mesh.close());
@@ -162,6 +164,33 @@ test("only operators may ask", async () => {
   const path = `/v1/decisions/${idOf("vm1")}`;
   expect((await ask(mesh.registry, "GET", path)).status).toBe(401);
   expect((await ask(mesh.registry, "GET", path, undefined, { operator: "x" })).status).toBe(401);
+});
+
+test("a decision needs the tap role of the called namespace, and the audit names its reader once", async () => {
+  const answer = answerOf("vm1", await position());
+  const operator = async (name: string, ...roles: string[]) => {
+    const { token } = (await mesh.ask<OperatorResponse>("POST", "/v1/operators", { name, roles }))
+      .body;
+    return async (record = answer.record) => {
+      const path = `/v1/decisions/${idOf("vm1")}`;
+      const asked = ask(mesh.registry, "GET", path, undefined, { operator: token });
+      const { turn } = await mesh.question("vm1");
+      mesh.agent("vm1").say({ type: "decision", turn, answer: { ...answer, record } });
+      const { status, body } = await asked;
+      return [status, JSON.stringify(body).includes('"/a"')];
+    };
+  };
+  const rita = await operator("rita", "read");
+  const otto = await operator("otto", "write:default", "tap:other");
+  const tara = await operator("tara", "tap:default");
+  for (const refused of [rita, otto]) expect(await refused()).toEqual([403, false]);
+  const ofNoWorkload = { ...answer.record, to: { address: "10.0.0.1", port: 1 } };
+  expect(await tara(ofNoWorkload)).toEqual([403, false]);
+  for (let i = 0; i < 2; i++) expect(await tara()).toEqual([200, true]);
+  const { records } = (await mesh.ask<AuditResponse>("GET", "/v1/audit")).body;
+  expect(records.filter(({ who }) => who !== "admin")).toMatchObject([
+    { who: "tara", what: expect.stringContaining("refused calls") },
+  ]);
 });
 
 test("an answer of another form ends the session, and the question with it; then the host is away", async () => {
