@@ -269,3 +269,31 @@ test("a writer cannot take more than half of an agent's shared counters", async 
   expect(JSON.stringify(refused.body)).toContain("half of an agent's shared counters");
   expect((await as(writer, "POST", "/v1/apply", { documents: documentsOf(2) })).status).toBe(200);
 }, 60_000);
+
+test("no answer tells a reader or writer whether a guessed header of a provider is right", async () => {
+  const place = { service: "missing.default.mesh", port: 80 };
+  const configOf = (value: string) => ({
+    apiVersion: "ironmesh.dev/v1",
+    kind: "MeshConfig",
+    metadata: { name: "mesh", namespace: "istio-system" },
+    spec: {
+      extensionProviders: [
+        { name: "a", opentelemetry: { ...place, http: { headers: [{ name: "key", value }] } } },
+        { name: "b", envoyExtAuthzHttp: { ...place, includeAdditionalHeadersInCheck: { value } } },
+      ],
+    },
+  });
+  await mesh.apply([configOf("right")]);
+  const answer = async (operator: string, path: string, guess: string) => {
+    const documents = [configOf(guess)];
+    const { status, body } = await as<ApplyResponse>(operator, "POST", path, { documents });
+    return { status, body };
+  };
+  for (const operator of [reader, writer])
+    for (const path of ["/v1/apply?dryRun=1", "/v1/apply", "/v1/validate"])
+      expect(await answer(operator, path, "right")).toEqual(await answer(operator, path, "wrong"));
+  expect((await answer(writer, "/v1/apply", "right")).status).toBe(403);
+  expect((await answer(mesh.operatorToken, "/v1/apply", "right")).body.results).toMatchObject([
+    { change: "unchanged" },
+  ]);
+});

@@ -125,7 +125,10 @@ async function applyAs(
   const isUnchecked = isAdmin(roles) ? isForced : isDryRun && writtenBy(roles).length === 0;
   const check = isUnchecked ? undefined : await checkFor(roles, deps);
   const isByWriter = check !== undefined && !isAdmin(roles);
-  const applied = await deps.mesh.apply({ ...change, who, isDryRun, isForced, check, isByWriter });
+  const applied = await deps.mesh.apply({
+    ...{ ...change, who, isDryRun, isForced, check, isByWriter },
+    ignoresProviderHeaders: !isAdmin(roles),
+  });
   if (!applied.ok) return refuseChange(c, applied.error);
   if (isByWriter && !isDryRun)
     deps.limits.wrote(
@@ -159,7 +162,8 @@ function resourceRoutes(deps: OperatorRoutesDeps) {
     .post("/v1/validate", bounded(OPERATOR_BODY_BYTES_MAX), async (c) => {
       const body = await readOperatorsBody(c, applyBody);
       if (!body.ok) return body.error;
-      const problems = await mesh.validate(body.value.documents);
+      const ignoresProviderHeaders = !isAdmin(c.get("roles"));
+      const problems = await mesh.validate(body.value.documents, { ignoresProviderHeaders });
       return c.json({ problems } satisfies ValidateResponse);
     })
     .get("/v1/resources", async (c) => {

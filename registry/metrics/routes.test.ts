@@ -5,6 +5,7 @@ import { hostIdentity } from "../../agent/api/spiffe.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
 import { addressBlocks } from "../../agent/policy/address-block.ts";
 import { ReportingMesh, TRUST_DOMAIN } from "../../test/support/reporting-mesh.ts";
+import { ServerMeter } from "./server-meter.ts";
 import { type TargetGroup, targetsOf } from "./targets.ts";
 
 let mesh: ReportingMesh;
@@ -106,4 +107,14 @@ test("a target's address is the operator's label, else one in the asked network,
     __metrics_path__: "/metrics",
     __meta_ironmesh_label_topology_kubernetes_io_zone: "a",
   });
+});
+
+test("the size of a push does not tell the length of a secret in it", () => {
+  const after = (bytes: number) => {
+    const meter = new ServerMeter();
+    meter.pushed(bytes, 1);
+    return meter.families;
+  };
+  expect(after(2_310)).toEqual(after(2_350));
+  expect(after(2_310)).not.toEqual(after(3_310));
 });

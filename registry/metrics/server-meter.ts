@@ -7,6 +7,8 @@ import type { PushMeter } from "../push/agent-session.ts";
 /** As istiod's. */
 const SECONDS = [0.01, 0.1, 0.5, 1, 3, 5, 10, 20, 30];
 const BYTES = [1, 10_000, 1_000_000, 4_000_000, 10_000_000, 40_000_000];
+/** Readers see the sum of sizes. An exact one would tell the length of a provider's header, and how well it compresses with a guess. */
+const SIZE_STEP_BYTES = 1_000;
 /** Holds every route with every status that it returns. */
 const CELLS = 4_096;
 
@@ -61,7 +63,7 @@ export class ServerMeter implements PushMeter {
   }
   pushed(bytes: number, tookMs: number): void {
     this.#pushes.add();
-    this.#size.observe(bytes);
+    this.#size.observe(Math.ceil(bytes / SIZE_STEP_BYTES) * SIZE_STEP_BYTES);
     this.#pushTime.observe(tookMs / 1_000);
   }
   pushFailed(): void {

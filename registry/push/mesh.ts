@@ -4,6 +4,7 @@ import { UNITS_MAX } from "../../agent/api/deltas.ts";
 import { REGISTRY_SOURCE } from "../../agent/api/discovered.ts";
 import type { AppliedResource, ApplyResponse } from "../../agent/api/operator-api.ts";
 import { checkResource } from "../../agent/api/parse-resource.ts";
+import { withoutProviderHeaders } from "../../agent/api/provider-headers.ts";
 import { canonicalJson, readRollout, refOf, titleOf } from "../../agent/api/resource.ts";
 import type { MeshSettings, ResourceDocument } from "../../agent/api/session.ts";
 import type { Clock, Timers } from "../../agent/base/clock.ts";
@@ -70,6 +71,9 @@ export interface ApplyRequest {
   /** Absent: the operator may change everything. A dry run reports the check's problems as warnings. */
   readonly check?: EditCheck | undefined;
   readonly isByWriter?: boolean;
+  /** For operators who may not read the headers of providers. The answer then does not depend on the values in `documents`, so it
+   *  confirms no guess. It needs a dry run, or a `check` that refuses the MeshConfig. */
+  readonly ignoresProviderHeaders?: boolean;
   /** The change that this one undoes. `documents` are then its earlier resources. */
   readonly undoes?: KeptChange | undefined;
 }
@@ -129,7 +133,10 @@ export class Mesh {
   /** All documents or none. `isDryRun` does everything but store it. */
   apply(request: ApplyRequest): Promise<Result<ApplyResponse, Refusal>> {
     const checked = checkDocuments(request.documents);
-    const { documents, problems } = checked;
+    const { problems } = checked;
+    const documents = request.ignoresProviderHeaders
+      ? checked.documents.map(withoutProviderHeaders)
+      : checked.documents;
     if (problems.some(({ severity }) => severity === "error")) {
       return Promise.resolve(err({ code: "invalid_resource", problems }));
     }
@@ -179,8 +186,11 @@ export class Mesh {
   }
 
   /** All that is wrong or doubtful with the documents, were they added to the mesh as it is. */
-  async validate(documents: readonly unknown[]): Promise<readonly Problem[]> {
-    const checked = await this.apply({ documents, who: "", isDryRun: true });
+  async validate(
+    documents: readonly unknown[],
+    asker: Pick<ApplyRequest, "ignoresProviderHeaders"> = {},
+  ): Promise<readonly Problem[]> {
+    const checked = await this.apply({ ...asker, documents, who: "", isDryRun: true });
     return checked.ok ? checked.value.warnings : checked.error.problems;
   }
 
