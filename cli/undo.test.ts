@@ -6,6 +6,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { ListResponse, OperatorResponse } from "../agent/api/operator-api.ts";
 import type { ChangePage, ChangesPage, ResourcePage } from "../agent/api/page-views.ts";
+import { OWN_SECRETS_MS } from "../registry/push/kept-edits.ts";
 import { meshctl } from "../test/support/cli-terminal.ts";
 import { ask } from "../test/support/config-server-client.ts";
 import { ReportingMesh } from "../test/support/reporting-mesh.ts";
@@ -114,6 +115,29 @@ test("a writer undoes only within its namespace, and the audit never shows the k
   ]);
   for (const path of ["/v1/audit", "/v1/audit/export"])
     expect(JSON.stringify((await mesh.ask("GET", path)).body)).not.toMatch(/sealed|kept for/);
+});
+
+test("a writer restores a removed secret only by undoing its own recent change", async () => {
+  const roles = { name: "team", roles: ["write:default"] };
+  const { token } = (await mesh.ask<OperatorResponse>("POST", "/v1/operators", roles)).body;
+  const post = async (path: string, body = {}) =>
+    (await ask(mesh.registry, "POST", path, body, { operator: token })).status;
+  const undo = async (query = "") => post(`/v1/changes/${(await stored()).version}/undo${query}`);
+  await mesh.apply([route("1s", "s3cret-old")]);
+  await mesh.apply([route("1s", "s3cret-new")]);
+  expect([await undo(), await undo("?dryRun=1")]).toEqual([403, 403]);
+  await run("meshctl delete vs orders");
+  expect(await undo()).toBe(403);
+  expect(JSON.stringify(await stored())).not.toContain("s3cret");
+
+  await mesh.apply([route("1s")]);
+  await mesh.apply([route("2s")]);
+  expect(await undo()).toBe(200);
+  expect(await post("/v1/apply", { documents: [route("1s", "s3cret-own")] })).toBe(200);
+  expect(await undo()).toBe(200);
+  mesh.jump(OWN_SECRETS_MS);
+  expect(await undo()).toBe(403);
+  mesh.jump(-OWN_SECRETS_MS);
 });
 
 test("a change that is too large to keep says so, and is not undone in part", async () => {

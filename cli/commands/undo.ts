@@ -9,7 +9,7 @@ export const addUndo: AddCommand = (program, around) => {
     .command("undo")
     .summary("restore the resources that one change created, changed or deleted")
     .description(
-      "Restores all resources of one change as they were before it, or none. It fails if one of them was changed again later. The undo is a new change, and needs the same role as an apply.",
+      "Restores all resources of one change as they were before it, or none. It fails if one of them was changed again later. The undo is a new change, and needs the same role as an apply. Only an admin restores hidden values, such as headers, that another operator or an older change removed.",
     )
     .argument("<version>", "as `meshctl audit` lists it, or the id that the dashboard shows")
     .action(async (id: string, options: ChangeOptions) => {

@@ -28,7 +28,7 @@ import { laterCheck } from "../people/later-changes.ts";
 import { writerCheck } from "../people/writer-rules.ts";
 import type { EditCheck } from "../push/edits.ts";
 import type { Hub } from "../push/hub.ts";
-import { readChange } from "../push/kept-edits.ts";
+import { readChange, revealsSecrets } from "../push/kept-edits.ts";
 import type { ApplyRequest, Refusal } from "../push/mesh.ts";
 import type { MeshState } from "../store/store.ts";
 import { type AccessRoutesDeps, accessRoutes } from "./access-routes.ts";
@@ -147,6 +147,8 @@ async function undo(c: Context<OperatorEnv>, deps: OperatorRoutesDeps): Promise<
     });
   if (undoes.edits.length === 0)
     return refuse(c, 409, "not_kept", `version ${version} cannot be undone`, { next: NOT_KEPT });
+  if (!isAdmin(c.get("roles")) && revealsSecrets(undoes, c.get("operator"), deps.clock.wallMs()))
+    return refuse(c, 403, "forbidden", REVEALS, { next: "apply your own files, or ask an admin" });
   const documents = undoes.edits.flatMap(({ before }) => before ?? []);
   return applyAs(c, deps, { documents, undoes });
 }
@@ -276,6 +278,8 @@ function closedAt({ latest }: Hub, host: string): Pick<HostStatus, "closed"> {
 
 const NOT_KEPT =
   "it changed no resource, is too large or too old, or was made by an older server: see `meshctl audit --changes`";
+const REVEALS =
+  "nothing was undone: it would restore values that the audit hides, such as headers. A writer may do that only for its own changes of the last hour";
 const EXCEEDS = "nothing was changed: resources that writers control depend on it";
 const EDIT_OR_FORCE = "change or delete those resources first, or skip this check with --force";
 const UPGRADE_OR_FORCE =

@@ -67,6 +67,15 @@ export function withoutSecrets(
   );
 }
 
+/** The texts of a JSON value that withoutSecrets() hides, in whole or in part. */
+export function secretsOf(value: unknown, shown = withoutSecrets(value)): string[] {
+  if (typeof value === "string") return value === shown ? [] : [value];
+  if (Array.isArray(value) && Array.isArray(shown))
+    return value.flatMap((one, i) => secretsOf(one, shown[i]));
+  if (!isMapping(value) || !isMapping(shown)) return [];
+  return Object.entries(value).flatMap(([name, inner]) => secretsOf(inner, shown[name]));
+}
+
 /** Hides the values with which a step of an explanation compares a header. */
 export const withoutHeaderValues = (step: ExplainStep): ExplainStep => ({
   ...step,

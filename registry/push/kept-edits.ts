@@ -6,10 +6,13 @@ import type { ResourceDocument } from "../../agent/api/session.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import type { AuditRecord, MeshState, Store } from "../store/store.ts";
 import type { Edit } from "./edits.ts";
+import { secretsOf } from "./hidden-values.ts";
 
 /** Of one version, as JSON and as stored. A larger change is not kept, and cannot be undone. */
 const JSON_CHARS_MAX = 2_000_000;
 const SEALED_CHARS_MAX = 64_000;
+/** A writer has just seen the values that its own change removed. Later the token may be in other hands. */
+export const OWN_SECRETS_MS = 3_600_000;
 
 /** As registry/ca/vault.ts. */
 export interface Sealing {
@@ -97,4 +100,18 @@ export function standingOf(
     }
   }
   return { pending, conflicts };
+}
+
+/** True if an undo would show this writer a secret of the past: every role can read a restored resource, and none can read its history.
+ *  It ignores the stored resources, so that the answer confirms no guess. */
+export function revealsSecrets(
+  { edits, records }: KeptChange,
+  who: string,
+  nowMs: number,
+): boolean {
+  if (records.every((one) => one.who === who && nowMs - one.atMs < OWN_SECRETS_MS)) return false;
+  return edits.some(({ before, after }) => {
+    const kept = new Set(secretsOf([after?.metadata, after?.spec]));
+    return secretsOf([before?.metadata, before?.spec]).some((secret) => !kept.has(secret));
+  });
 }
