@@ -136,6 +136,40 @@ test("a host without an answer is named, and a hostile host's lines are left out
   });
 });
 
+test.each(["source", "destination"] as const)(
+  "one host cannot keep another from the %s end of a recording",
+  async (reporter) => {
+    const { mesh, recordings, run } = await start();
+    const own = reporter === "source" ? CART : PAY;
+    const ref = `${own.namespace}/${own.workload}`;
+    await mesh.join("evil", [ref], "10.0.0.3");
+    const twins = ["one", "two"].map((name) => {
+      const { spec, ...rest } = workloadOf(ref, "evil");
+      const targetPort = name === "one" ? 8_081 : 8_082;
+      const services = [
+        { name: own.workload, ports: [{ port: 80, targetPort, protocol: "HTTP" }] },
+      ];
+      const metadata = { ...rest.metadata, name };
+      return {
+        ...rest,
+        metadata,
+        spec: { ...(spec as object), process: { uid: targetPort }, services },
+      };
+    });
+    await mesh.put(...twins);
+    const evil = twins.map(({ metadata }) =>
+      edge(100, { reporter, [reporter]: { ...own, workload: metadata.name } }),
+    );
+    const hosts = () => recordings.all.map(({ witnesses }) => witnesses.map(({ host }) => host));
+    await run(10, { evil });
+    expect(hosts()).toEqual([["evil", "evil"]]);
+    const honest = reporter === "source" ? "vm1" : "vm2";
+    await run(20, { evil, [honest]: [edge(10, { reporter })] });
+    expect(hosts()).toEqual([["evil", honest]]);
+    expect(mesh.asked).toContain(honest);
+  },
+);
+
 test("in a mass outage questions are paced, and one caller displaces no other's recording", async () => {
   const { mesh, recordings, run } = await start();
   const names = Array.from({ length: RECORDINGS_MAX + 10 }, (_, i) => `s${i}`);

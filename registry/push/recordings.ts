@@ -156,7 +156,7 @@ export class Recordings {
       const end = recording.witnesses.filter((one) => one.facts.reporter === facts.reporter);
       const known = end.find((one) => one.host === host && keyOf(one.facts) === keyOf(facts));
       if (known !== undefined) known.isDue = true;
-      else if (end.length < HOSTS_PER_END_MAX)
+      else if (end.length < HOSTS_PER_END_MAX || freePlace(recording, end, host))
         recording.witnesses.push({ host, facts, ...NOT_ASKED });
     }
   }
@@ -205,6 +205,15 @@ export class Recordings {
       .sort((a, b) => a.atMs - b.atMs)
       .filter((_, i, all) => i < FIRST_CALLS || i >= all.length - LAST_CALLS);
   }
+}
+
+/** A host with several workloads at one end holds a second place only until another host needs it. Otherwise a hostile host
+ *  could keep all other witnesses out. False: no place was freed for `host`. */
+function freePlace({ witnesses }: Recording, end: readonly Witness[], host: string): boolean {
+  const second = end.findLast((one) => end.find((first) => first.host === one.host) !== one);
+  if (second === undefined || end.some((one) => one.host === host)) return false;
+  witnesses.splice(witnesses.indexOf(second), 1);
+  return true;
 }
 
 const NOT_ASKED = { calls: [], error: undefined, askedAtMs: -Number.MAX_SAFE_INTEGER, isDue: true };
