@@ -89,6 +89,16 @@ test("a compare-and-set on another index writes nothing, and one on the right in
   expect((await client.getKey("cas/a")).value?.modifyIndex).toBe(made ?? -1);
 });
 
+test("one request reads several keys with the documented rights, and leaves out missing and longer ones", async () => {
+  const client = as(await consul.tokenFor("many", 'key_prefix "many/" { policy = "write" }'));
+  for (const name of ["a", "ab", "c"]) await client.putKey(`many/${name}`, `${name} ä`);
+  const found = await client.getKeys(["many/c", "many/gone", "many/a"]);
+  expect(Object.fromEntries(found)).toEqual({ "many/a": "a ä", "many/c": "c ä" });
+  expect((await client.getKeys(["many/gone"])).size).toBe(0);
+  const stranger = as("00000000-1111-2222-3333-444444444444");
+  expect((await failureOf(stranger.getKeys(["many/a"]))).is).toBe("refused");
+});
+
 test("a blocking query answers at the next change, and can be given up", async () => {
   const client = as(consul.managementToken);
   await client.putKey("block", "1");

@@ -126,6 +126,22 @@ export class ConsulClient {
     );
   }
 
+  /** The values of these keys, in one read-only transaction. Missing keys are left out. 1 to TRANSACTION_OPERATIONS_MAX keys. */
+  async getKeys(keys: readonly string[]): Promise<ReadonlyMap<string, string>> {
+    // The verb `get` would fail the whole transaction for one missing key.
+    const body = keys.map((key) => ({ KV: { Verb: "get-tree", Key: key } }));
+    const done = await this.#transaction(body).catch((cause: unknown) => {
+      throw this.#failure("read", cause);
+    });
+    const results = fieldOf(done, "Results");
+    return new Map(
+      (Array.isArray(results) ? results : [])
+        .flatMap((result) => entryOf(fieldOf(result, "KV")) ?? [])
+        .filter(({ key }) => keys.includes(key))
+        .map(({ key, value }) => [key, Buffer.from(value, "base64").toString()]),
+    );
+  }
+
   /** Names only. */
   async keysBelow(key: string): Promise<readonly string[]> {
     const { kv } = this.#consul;
@@ -198,15 +214,9 @@ export class ConsulClient {
   /** All operations or none; undefined: a `cas` found another index. At most TRANSACTION_OPERATIONS_MAX. Resolves to the index
    *  of what they wrote. */
   async transact(operations: readonly KvOperation[]): Promise<number | undefined> {
-    const { transaction } = this.#consul;
     const body = operations.map((operation) => ({ KV: wireOf(operation) }));
     try {
-      const done = await (
-        transaction.create.bind(transaction) as unknown as (
-          list: readonly unknown[],
-          options: Options,
-        ) => Promise<unknown>
-      )(body, { timeout: REQUEST_TIMEOUT_MS });
+      const done = await this.#transaction(body);
       const results = fieldOf(done, "Results");
       const index = fieldOf(
         fieldOf(Array.isArray(results) ? results[0] : undefined, "KV"),
@@ -239,6 +249,13 @@ export class ConsulClient {
     { read, blocking }: { read(body: unknown): T; readonly blocking?: Blocking },
   ): Promise<Indexed<T>> {
     return this.#indexed(what, pick(this.#consul), options, blocking, read);
+  }
+
+  #transaction(body: readonly unknown[]): Promise<unknown> {
+    const { transaction } = this.#consul;
+    type Create = (list: readonly unknown[], options: Options) => Promise<unknown>;
+    const create = transaction.create.bind(transaction) as unknown as Create;
+    return create(body, { timeout: REQUEST_TIMEOUT_MS });
   }
 
   async #plain(what: string, call: Call, options: Options): Promise<unknown> {

@@ -1,5 +1,5 @@
 // The audit's sentences by version, in memory. The first view reads the whole audit, and later ones only the newer versions, because
-// each version costs a request to Consul.
+// the whole audit takes about 65 requests to Consul, and more if it has long records.
 import type { ChangeRow } from "../../agent/api/page-views.ts";
 import { isRoutine } from "../store/routine-records.ts";
 import { type AuditRecord, type Store, StoreUnavailable } from "../store/store.ts";

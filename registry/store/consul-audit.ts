@@ -4,7 +4,11 @@
 // The resources that are kept for undo have a third prefix, so that no read of the audit loads them.
 import * as z from "zod";
 import { isWanted } from "../../agent/api/audit.ts";
-import type { ConsulClient, KvOperation } from "../consul/client.ts";
+import {
+  type ConsulClient,
+  type KvOperation,
+  TRANSACTION_OPERATIONS_MAX,
+} from "../consul/client.ts";
 import { readAuditLine } from "./audit-line.ts";
 import { numberOf, type PartName, padded, parseJson } from "./consul-pages.ts";
 import type { ConsulParts } from "./consul-parts.ts";
@@ -27,6 +31,8 @@ const TRIM_EVERY = 32;
 const TRIMMED_MAX = 48;
 const KEPT_TRIMMED_MAX = 8;
 const AT_ONCE = 32;
+/** Records that one request reads. */
+const READ_MAX = TRANSACTION_OPERATIONS_MAX;
 
 export interface AuditEntry {
   readonly version: number;
@@ -150,9 +156,8 @@ export class ConsulAudit {
   async read(countMax: number, search: AuditSearch): Promise<readonly AuditRecord[]> {
     const keys = (await this.#keysAfter(0)).reverse();
     const found: AuditRecord[] = [];
-    for (let from = 0; from < keys.length && found.length < countMax; from += AT_ONCE) {
-      const some = keys.slice(from, from + AT_ONCE);
-      for (const entry of await Promise.all(some.map((key) => this.#entry(key)))) {
+    for (let from = 0; from < keys.length && found.length < countMax; from += READ_MAX) {
+      for (const entry of await this.#entries(keys.slice(from, from + READ_MAX))) {
         for (const record of recordsOf(entry, search).reverse())
           if (isWanted(record, search)) found.push(record);
       }
@@ -171,10 +176,10 @@ export class ConsulAudit {
     const records: AuditRecord[] = [];
     const kept: [number, number][] = [];
     for (let from = 0; from < keys.length && kept.length < versionsMax; ) {
-      const some = keys.slice(from, from + Math.min(AT_ONCE, versionsMax - kept.length));
+      const some = keys.slice(from, from + Math.min(READ_MAX, versionsMax - kept.length));
       from += some.length;
-      for (const entry of await Promise.all(some.map((key) => this.#entry(key)))) {
-        if (entry !== undefined) kept.push([entry.version, entry.version]);
+      for (const entry of await this.#entries(some)) {
+        kept.push([entry.version, entry.version]);
         for (const record of recordsOf(entry, detail)) records.push(record);
       }
     }
@@ -205,24 +210,25 @@ export class ConsulAudit {
     return value === undefined ? undefined : this.#deps.sealer.open(key, value.value);
   }
 
-  async #entry(key: string): Promise<AuditEntry | undefined> {
-    const text = await this.#opened(key);
-    const stored = storedShape.safeParse(text === undefined ? undefined : parseJson(text));
-    if (!stored.success) return undefined;
-    if (!("parts" in stored.data)) return stored.data;
-    const whole = await this.#deps.parts.read("audit-part", stored.data.parts);
-    const entry = entryShape.safeParse(whole === undefined ? undefined : parseJson(whole));
-    return entry.success ? entry.data : undefined;
+  /** In the order of `keys`. A record that is missing or not sealed by us is left out. */
+  async #entries(keys: readonly string[]): Promise<AuditEntry[]> {
+    const { consul, sealer, parts } = this.#deps;
+    const values = await consul.getKeys(keys);
+    const stored = keys.flatMap((key) => {
+      const text = sealer.open(key, values.get(key) ?? "");
+      return storedShape.safeParse(parseJson(text ?? "")).data ?? [];
+    });
+    const lists = stored.map((one) => ("parts" in one ? one.parts : []));
+    const wholes = await parts.readEach("audit-part", lists);
+    return stored.flatMap((one, i) =>
+      "parts" in one ? (entryShape.safeParse(parseJson(wholes[i] ?? "")).data ?? []) : one,
+    );
   }
 }
 
 const versionOf = (key: string): number => Number(key.slice(key.lastIndexOf("/") + 1));
 
-function recordsOf(
-  entry: AuditEntry | undefined,
-  { hasChanges = false }: AuditDetail,
-): AuditRecord[] {
-  if (entry === undefined) return [];
+function recordsOf(entry: AuditEntry, { hasChanges = false }: AuditDetail): AuditRecord[] {
   const { version, atMs, who, what } = entry;
   return what.map((line) => ({ version, atMs, who, ...readAuditLine(line, hasChanges) }));
 }

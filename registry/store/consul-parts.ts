@@ -48,6 +48,25 @@ export class ConsulParts {
     return parts.map(({ name }) => texts.get(name) ?? "").join("");
   }
 
+  /** As read() for each list, with AT_ONCE parts in one request. */
+  async readEach(
+    kind: PartKind,
+    lists: readonly (readonly PartName[])[],
+  ): Promise<(string | undefined)[]> {
+    const keys = lists.flat().map(({ name }) => this.#key(kind, name));
+    const texts = new Map<string, string>();
+    for (let from = 0; from < keys.length; from += AT_ONCE)
+      for (const [key, text] of await this.#consul.getKeys(keys.slice(from, from + AT_ONCE)))
+        texts.set(key, text);
+    return lists.map((parts) => {
+      const found = parts.flatMap(({ name, sha256 }) => {
+        const text = texts.get(this.#key(kind, name));
+        return text !== undefined && sha256Of(text) === sha256 ? text : [];
+      });
+      return found.length === parts.length ? found.join("") : undefined;
+    });
+  }
+
   /** All of a head's buckets; those that the head before named too are not read again. Undefined: see read(). */
   async buckets(
     head: Head,

@@ -1,4 +1,4 @@
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
@@ -263,6 +263,24 @@ test("churn of hosts and tasks evicts no operator's record, also a long one afte
   expect(await again.auditAfter(0, 9)).toMatchObject({ records: [{ what: long }], wholeFrom: 3 });
   expect(await again.audit(9)).toMatchObject([{ who: "ann" }]);
   await again.close();
+});
+
+test("a read of the audit asks Consul for many versions at once, and leaves out forged ones", async () => {
+  const [prefix, own] = [newPrefix(), deps()];
+  const audit = Array.from({ length: 200 }, (_, i) => ({
+    ...{ version: i + 1, who: "host/vm", atMs: 1 },
+    what: [`${i} ä${"x".repeat(i % 10 === 0 ? 40_000 : 0)}`],
+  }));
+  const first = () => ({ position: { epoch: 7, version: 200 }, rows: [], audit });
+  const store = await ConsulStore.open({ prefix, epoch: 7, sealKey: SEAL_KEY, first }, own);
+  const [part = ""] = await own.consul.keysBelow(`${prefix}/audit-part/`);
+  for (const key of [part, `${prefix}/audit/${padded(2)}`]) await own.consul.putKey(key, "forged");
+  const reads = [spyOn(own.consul, "getKey"), spyOn(own.consul, "getKeys")];
+  const lines = audit.slice(2).flatMap(({ what }) => what);
+  expect((await store.audit(1_000)).map(({ what }) => what)).toEqual(lines.toReversed());
+  expect((await store.auditAfter(0, 1_000)).records.map(({ what }) => what)).toEqual(lines);
+  expect(reads.flatMap(({ mock }): unknown[] => mock.calls).length).toBeLessThan(20);
+  await store.close();
 });
 
 test("the kept resources are bounded", async () => {
