@@ -18,11 +18,11 @@ import { parse, stringify } from "yaml";
 import { ADMIN_PATHS } from "../../agent/api/admin.ts";
 import { METRICS_SERVER_NAME } from "../../agent/api/session.ts";
 import { runOrThrow } from "../../cli/demo/shell.ts";
-import { type PromSample, panelsOf } from "../support/grafana.ts";
+import { legendsOf, menuOf, type PromSample, panelsOf, readDashboard } from "../support/grafana.ts";
 import { ADDRESS, canRun, eventually } from "../support/hosts.ts";
 import type { Remote } from "../support/remote.ts";
 import { Mesh } from "./mesh.ts";
-import { UID } from "./ports.ts";
+import { BACKEND, UID } from "./ports.ts";
 import { talk } from "./talk.ts";
 import { timed } from "./timed.ts";
 
@@ -30,6 +30,8 @@ setDefaultTimeout(180_000);
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("Prometheus"));
 const TOOLS = resolve(".cache/prometheus");
 const OURS = "docs/monitoring";
+const SERVICES = `${OURS}/ironmesh-services.json`;
+const FLEET = `${OURS}/ironmesh-fleet.json`;
 
 let mesh: Mesh;
 let client: Remote;
@@ -169,11 +171,11 @@ timed(can, "Prometheus", () => {
 
   test("our dashboards have data in every panel", async () => {
     await beBusy();
-    for (const [name, count] of [
-      ["services", 9],
-      ["fleet", 12],
+    for (const [file, count] of [
+      [SERVICES, 9],
+      [FLEET, 12],
     ] as const) {
-      const { filled, empty } = await panelsOf(`${OURS}/ironmesh-${name}.json`, query);
+      const { filled, empty } = await panelsOf(file, query);
       expect([empty, filled.length]).toEqual([[], count]);
     }
   });
@@ -304,6 +306,55 @@ timed(can, "Prometheus", () => {
     }
     await until("absent(istio_request_bytes_count)");
     expect(await mesh.metric("b", "ironmesh_otlp_dropped_total")).toBe(0);
+  });
+});
+
+// These tests come last, because they add series and stop the agents.
+timed(can, "our dashboards", () => {
+  const untilDrawn = (file: string, title: string, legend: string, call: () => Promise<unknown>) =>
+    eventually(`"${legend}" in "${title}"`, async () => {
+      await call();
+      return (await legendsOf(file, title, query)).includes(legend);
+    });
+
+  test("a share has a soft maximum, because Grafana draws a line of zeros on an axis up to 10000%", () => {
+    const unscaled = [SERVICES, FLEET]
+      .flatMap((file) => readDashboard(file).panels)
+      .filter(({ fieldConfig }) => fieldConfig?.defaults.unit === "percentunit")
+      .filter(({ fieldConfig }) => !fieldConfig?.defaults.custom?.axisSoftMax);
+    expect(unscaled.map(({ title }) => title)).toEqual([]);
+  });
+
+  test("the panel of encryption shows a plaintext caller that has no agent", async () => {
+    await untilDrawn(
+      SERVICES,
+      "Requests and connections by encryption",
+      "HTTP none at destination",
+      () => curl(`http://${ADDRESS.b}:${BACKEND.http}/size/1`),
+    );
+  });
+
+  test("both dashboards show TCP connections that a policy denies", async () => {
+    await mesh.apply(`
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: no-banner }
+spec: { action: DENY, rules: [{ to: [{ operation: { ports: ["${BACKEND.banner}"] } }] }] }`);
+    const call = () => curl("-m", "1", `http://${ADDRESS.b}:${BACKEND.banner}/`);
+    await untilDrawn(SERVICES, "TCP connections", "raw.default.mesh denied", call);
+    await untilDrawn(FLEET, "Handshakes and refusals", "TCP connection denied", call);
+  });
+
+  test("the menus still list a host and a service after their agents have died", async () => {
+    // After the upgrade, `mesh.kill` knows only the old process of a.
+    for (const host of ["a", "b"] as const)
+      process.kill((await mesh.untilServing(host)).pid, "SIGKILL");
+    await until("absent(ironmesh_agent_ready)");
+    expect(await menuOf(FLEET, "host", query)).toEqual(["a", "b"]);
+    expect(await menuOf(SERVICES, "service", query)).toEqual([
+      "raw.default.mesh",
+      "web.default.mesh",
+    ]);
   });
 });
 

@@ -18,15 +18,29 @@ interface Variable {
 }
 interface Panel {
   readonly title: string;
-  readonly targets?: readonly { readonly expr?: string }[];
+  readonly targets?: readonly { readonly expr?: string; readonly legendFormat?: string }[];
+  readonly fieldConfig?: {
+    readonly defaults: {
+      readonly unit?: string;
+      readonly custom?: { readonly axisSoftMax?: number };
+    };
+  };
   readonly panels?: readonly Panel[];
+}
+interface Dashboard {
+  readonly templating: { readonly list: readonly Variable[] };
+  readonly panels: readonly Panel[];
 }
 type Values = { readonly [variable: string]: string };
 
+const BUILT_IN: Values = { __rate_interval: "1m" };
+
+export const readDashboard = (file: string): Dashboard => JSON.parse(readFileSync(file, "utf8"));
+
 /** The titles of panels with queries. A panel has data if one query gives a number for one choice of the variables. */
 export async function panelsOf(file: string, query: Query) {
-  const dashboard = JSON.parse(readFileSync(file, "utf8"));
-  const choices = await choicesOf(dashboard.templating.list, { __rate_interval: "1m" }, query);
+  const dashboard = readDashboard(file);
+  const choices = await choicesOf(dashboard.templating.list, BUILT_IN, query);
   const found = { filled: [] as string[], empty: [] as string[] };
   for (const { title, targets = [] } of flat(dashboard.panels)) {
     const texts = targets.flatMap(({ expr }) =>
@@ -39,6 +53,24 @@ export async function panelsOf(file: string, query: Query) {
     found[hasData ? "filled" : "empty"].push(title);
   }
   return found;
+}
+
+/** The legends of a panel's lines that are above zero, with the variables as the dashboard opens. */
+export async function legendsOf(file: string, title: string, query: Query): Promise<string[]> {
+  const { templating, panels } = readDashboard(file);
+  const [values = BUILT_IN] = await choicesOf(templating.list, BUILT_IN, query);
+  const targets = flat(panels).find((panel) => panel.title === title)?.targets ?? [];
+  const legends: string[] = [];
+  for (const { expr = "", legendFormat = "" } of targets)
+    for (const { metric } of await query(`(${filled(expr, values)}) > 0`))
+      legends.push(legendFormat.replaceAll(/{{(\w+)}}/g, (_, name: string) => metric[name] ?? ""));
+  return legends;
+}
+
+/** The entries of a query variable's menu. The variable must not depend on another one. */
+export async function menuOf(file: string, name: string, query: Query): Promise<string[]> {
+  const variable = readDashboard(file).templating.list.find((one) => one.name === name);
+  return variable === undefined ? [] : (await entriesOf(variable, BUILT_IN, query)).sort();
 }
 
 const flat = (panels: readonly Panel[]): Panel[] =>
@@ -62,12 +94,23 @@ async function choicesOf(
 
 async function optionsOf(variable: Variable, values: Values, query: Query): Promise<string[]> {
   if (variable.type !== "query") return [variable.current?.value ?? ""];
+  const entries = await entriesOf(variable, values, query);
+  return variable.multi ? [`(${entries.join("|")})`] : entries;
+}
+
+/** `label_values` reads the whole time range, here an hour. `query_result` reads only its end. */
+async function entriesOf(variable: Variable, values: Values, query: Query): Promise<string[]> {
   const text = typeof variable.query === "string" ? variable.query : variable.query.query;
+  const [, series, label] = /^label_values\((.+),\s*(\w+)\)$/.exec(filled(text, values)) ?? [];
+  if (label !== undefined) {
+    const found = await query(`count by (${label}) (last_over_time(${series}[1h]))`);
+    return found.flatMap(({ metric }) => metric[label] ?? []);
+  }
   const samples = await query(filled(text.replace(/^query_result\((.*)\)$/s, "$1"), values));
   const regex = new RegExp(variable.regex?.slice(1, -1) ?? "");
   const options = samples.flatMap(({ metric }) => {
     const labels = Object.entries(metric).map(([name, value]) => `${name}="${value}"`);
     return regex.exec(`{${labels.join(",")}}`)?.[1] ?? [];
   });
-  return variable.multi ? [`(${options.join("|")})`] : [...new Set(options)];
+  return [...new Set(options)];
 }
