@@ -20,6 +20,7 @@ import { METRICS_SERVER_NAME } from "../../agent/api/session.ts";
 import { runOrThrow } from "../../cli/demo/shell.ts";
 import { legendsOf, menuOf, type PromSample, panelsOf, readDashboard } from "../support/grafana.ts";
 import { ADDRESS, canRun, eventually } from "../support/hosts.ts";
+import { ISTIO_SERIES } from "../support/istio-series.ts";
 import type { Remote } from "../support/remote.ts";
 import { Mesh } from "./mesh.ts";
 import { BACKEND, UID } from "./ports.ts";
@@ -29,6 +30,8 @@ import { timed } from "./timed.ts";
 setDefaultTimeout(180_000);
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("Prometheus"));
 const TOOLS = resolve(".cache/prometheus");
+/** `manifests/addons/dashboards` of a checkout of Istio. No package has these files, so the set-up does not fetch them. */
+const ISTIO_DASHBOARDS = process.env["IRONMESH_ISTIO_DASHBOARDS"];
 const OURS = "docs/monitoring";
 const SERVICES = `${OURS}/ironmesh-services.json`;
 const FLEET = `${OURS}/ironmesh-fleet.json`;
@@ -145,29 +148,34 @@ afterAll(async () => {
 });
 
 timed(can, "Prometheus", () => {
-  test("Istio's dashboards have data in every panel that is not about Go's runtime or injection", async () => {
-    const names = [
-      "istio-mesh-dashboard.gen",
-      "istio-service-dashboard",
-      "istio-workload-dashboard",
-      "pilot-dashboard.gen",
-    ];
+  test("every series that Istio's dashboards read is there, with its labels", async () => {
     await until("irate(container_cpu_usage_seconds_total[1m])");
-    // Their irate() needs requests between the last two scrapes of both agents.
-    const busy = 'count(irate(istio_requests_total{response_code="200"}[1m]) > 0) == 2';
-    const { value } = await eventually("a busy moment", async () => {
-      await mesh.curl("http://web/size/2000");
-      return (await query(busy))[0];
-    });
-    const then = (expression: string) => query(expression, `${value[0]}`);
-    const all = [];
-    for (const name of names) all.push(await panelsOf(`${TOOLS}/${name}.json`, then));
-    expect(all.map(({ empty }) => empty)).toEqual([
-      ...[[], [], []],
-      ["Memory Allocations", "Goroutines", "Injection"],
-    ]);
-    expect(all.map(({ filled }) => filled.length)).toEqual([7, 22, 19, 10]);
+    for (const selector of ISTIO_SERIES) expect(await query(selector), selector).not.toEqual([]);
   });
+
+  if (ISTIO_DASHBOARDS !== undefined)
+    test("Istio's dashboards have data in every panel that is not about Go's runtime or injection", async () => {
+      const names = [
+        "istio-mesh-dashboard.gen",
+        "istio-service-dashboard",
+        "istio-workload-dashboard",
+        "pilot-dashboard.gen",
+      ];
+      // Their irate() needs requests between the last two scrapes of both agents.
+      const busy = 'count(irate(istio_requests_total{response_code="200"}[1m]) > 0) == 2';
+      const { value } = await eventually("a busy moment", async () => {
+        await mesh.curl("http://web/size/2000");
+        return (await query(busy))[0];
+      });
+      const then = (expression: string) => query(expression, `${value[0]}`);
+      const all = [];
+      for (const name of names) all.push(await panelsOf(`${ISTIO_DASHBOARDS}/${name}.json`, then));
+      expect(all.map(({ empty }) => empty)).toEqual([
+        ...[[], [], []],
+        ["Memory Allocations", "Goroutines", "Injection"],
+      ]);
+      expect(all.map(({ filled }) => filled.length)).toEqual([7, 22, 19, 10]);
+    });
 
   test("our dashboards have data in every panel", async () => {
     await beBusy();
