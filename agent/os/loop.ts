@@ -21,7 +21,7 @@ import {
   openLibc,
   PR_SET_TIMERSLACK,
 } from "./libc.ts";
-import { alwaysWakes, RUNTIME_TURNS } from "./runtime.ts";
+import { PROMISE_POLL_MS, RUNTIME_TURNS } from "./runtime.ts";
 import type { Room } from "./shared-socket.ts";
 import { threadScheduling } from "./thread-scheduling.ts";
 import { WakeGathering } from "./wake-gathering.ts";
@@ -109,6 +109,8 @@ export class Loop implements Clock {
   #now: number;
   /** Turns that the runtime is owed before we sleep. */
   #turnsOwed = 0;
+  /** Given to waitFor(), and not settled yet. */
+  #promises = 0;
   #isStopped = false;
   #quietSince = 0;
   readonly #gathering = new WakeGathering(threadScheduling(this.libc, this.at(ZEROS_AT)));
@@ -230,6 +232,13 @@ export class Loop implements Clock {
   yieldSoon(): void {
     this.#turnsOwed = RUNTIME_TURNS;
   }
+  /** Keeps the runtime turning until `work` settles. Each import() and asynchronous call of the runtime on this thread needs it, or
+   *  may wait for the next tick. Only for work that ends soon: under Deno the loop polls meanwhile. */
+  waitFor<T>(work: Promise<T>): Promise<T> {
+    this.#promises++;
+    this.yieldSoon();
+    return work.finally(() => this.#promises--);
+  }
 
   #control(operation: number, fd: number, events: number, epoll = this.#epoll): number {
     const words = this.arena.words;
@@ -245,11 +254,18 @@ export class Loop implements Clock {
     this.#runtimeEpoll = await findRuntimeEpoll();
     this.#control(EPOLL_CTL_ADD, this.#runtimeEpoll, EPOLLIN);
     this.#quietSince = this.#clockMs();
+    addEventListener("message", this.#onMessage);
+    this.yieldSoon(); // for messages that came before this listener
     setImmediate(this.#turn);
   }
   stop(): void {
     this.#isStopped = true;
+    removeEventListener("message", this.#onMessage);
   }
+
+  /** After a message to this thread, the runtime needs turns that no descriptor announces. Deno signals the next message only once it
+   *  has asked for it again. Bun delivers a long burst in parts. */
+  readonly #onMessage = (): void => this.yieldSoon();
 
   readonly #turn = (): void => {
     if (this.#isStopped) return;
@@ -282,8 +298,10 @@ export class Loop implements Clock {
 
   /** How long the runtime's timers may wait, and how much sooner they may run. */
   get #tick(): { readonly tickMs: number; readonly slackMs: number } {
+    if (this.#promises > 0 && PROMISE_POLL_MS < RUNTIME_TICK_MS)
+      return { tickMs: PROMISE_POLL_MS, slackMs: 0 };
     const isUpkept = this.upkeep !== undefined && this.upkeep.dueMs < this.#now + RUNTIME_TICK_MS;
-    return isUpkept && alwaysWakes()
+    return isUpkept
       ? { tickMs: RUNTIME_TICK_UPKEPT_MS, slackMs: RUNTIME_TICK_SLACK_MS }
       : { tickMs: RUNTIME_TICK_MS, slackMs: 0 };
   }

@@ -23,11 +23,20 @@ function workerUrl(name: "worker" | "compiler" = "worker"): URL {
  *  on for six seconds. */
 const DENO_ENDS_WITHIN_MS = 8_000;
 
+/** A worker that can run a Loop. Deno's scheduler (tokio) queues a task that another thread woke, such as the receiver of a message. While
+ *  setImmediate keeps it busy, it reads that queue only every 31st turn, and our loop may sleep before then. The variable makes it read
+ *  the queue at every turn. Deno reads the variable when a thread starts. */
+export function newWorker(url: URL): Worker {
+  if (!isBun && process.env[QUEUE_INTERVAL] !== "1") process.env[QUEUE_INTERVAL] = "1";
+  return new Worker(url, { type: "module" });
+}
+const QUEUE_INTERVAL = "DENO_TOKIO_GLOBAL_QUEUE_INTERVAL";
+
 let prepared: Worker | undefined;
 
 /** A thread loads its code while this one goes on with its own: the next startThread() takes it. To be called once. */
 export function prepareThread(): void {
-  const worker = new Worker(workerUrl(), { type: "module" });
+  const worker = newWorker(workerUrl());
   prepared = worker;
   // It could not even load: startThread() makes another one, and tells how that ends.
   worker.addEventListener("close", () => {
@@ -36,7 +45,7 @@ export function prepareThread(): void {
 }
 
 export function startThread<In, Out>(events: ThreadPort<In, Out>["events"]): ThreadPort<In, Out> {
-  const worker = prepared ?? new Worker(workerUrl(), { type: "module" });
+  const worker = prepared ?? newWorker(workerUrl());
   prepared = undefined;
   return portOf(worker, events);
 }

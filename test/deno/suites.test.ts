@@ -66,6 +66,10 @@ function underDeno(deno: string): void {
     expect(said.match(/10 MB come back unchanged/g)).toHaveLength(2); // both ways of making a call
   });
 
+  test("an idle thread wakes up for messages and for finished work of the runtime", () => {
+    suites(["agent/os/wake-ups.test.ts"]);
+  });
+
   test("mesh TLS passes its own suite, but for sessions: every connection is a full handshake", () => {
     suites(
       ["agent/os/mesh-tls.test.ts", "agent/os/tls-verdict.test.ts"],
