@@ -53,7 +53,7 @@ export class DatagramsWhenDeclared {
       isFollowed();
     };
     if (isDeclared || udpGateways.length > 0) {
-      this.#loading ??= this.#load();
+      this.#loading ??= this.#loop.waitFor(this.#load());
       if (!exportsKeys()) this.#warn();
     }
     if (this.#loading === undefined || this.#loaded !== undefined) follow();

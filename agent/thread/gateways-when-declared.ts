@@ -36,7 +36,7 @@ export class GatewaysWhenDeclared {
       isFollowed();
     };
     const endsTls = workloads.some(({ ports }) => ports.some((port) => port.endsTls !== undefined));
-    if (gateways.length > 0 || endsTls) this.#loading ??= this.#load();
+    if (gateways.length > 0 || endsTls) this.#loading ??= this.#deps.loop.waitFor(this.#load());
     if (this.#loading === undefined || this.#loaded !== undefined) follow();
     else this.#loading = this.#loading.then(follow).catch(this.#deps.fail);
   }

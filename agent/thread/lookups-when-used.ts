@@ -20,10 +20,11 @@ export class LookupsWhenUsed {
 
   constructor(loop: Loop, network: Network, config: ThreadConfig, deps: LookupsDeps) {
     this.#bug = deps.bug;
-    this.#load = async () => {
+    const load = async (): Promise<NameWatch> => {
       const { startLookups } = await import("./lookups.ts");
       return startLookups(loop, network, config, deps);
     };
+    this.#load = () => loop.waitFor(load());
   }
 
   follow(names: readonly string[], dropped: readonly string[]): void {

@@ -19,13 +19,15 @@ export class TelemetryWhenDeclared {
 
   /** The thread's only exporter, for all signals. */
   async exporter(): Promise<OtlpExporter> {
-    const { OtlpExporter } = await import("../proxy/telemetry/otlp-exporter.ts");
+    const { OtlpExporter } = await this.#loop.waitFor(
+      import("../proxy/telemetry/otlp-exporter.ts"),
+    );
     this.#exporter ??= new OtlpExporter(this.#plane);
     return this.#exporter;
   }
 
   async logExports(): Promise<OpenLogExport> {
-    const { logExports } = await import("../proxy/telemetry/log-records.ts");
+    const { logExports } = await this.#loop.waitFor(import("../proxy/telemetry/log-records.ts"));
     return logExports(this.#plane, await this.exporter());
   }
 
@@ -36,9 +38,11 @@ export class TelemetryWhenDeclared {
   }
 
   async #startTracer(): Promise<void> {
-    const { Tracer } = await import("../proxy/telemetry/tracer.ts");
-    const { SystemRandom } = await import("../os/system-random.ts");
-    const { OutsideTraces } = await import("../proxy/telemetry/outside-traces.ts");
+    const { Tracer } = await this.#loop.waitFor(import("../proxy/telemetry/tracer.ts"));
+    const { SystemRandom } = await this.#loop.waitFor(import("../os/system-random.ts"));
+    const { OutsideTraces } = await this.#loop.waitFor(
+      import("../proxy/telemetry/outside-traces.ts"),
+    );
     this.#plane.context.traceGate = new OutsideTraces(this.#plane.deps);
     this.#plane.context.tracer = new Tracer({
       plane: this.#plane,

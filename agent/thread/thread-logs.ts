@@ -77,13 +77,15 @@ export class ThreadLogs {
       return;
     }
     const { loop, tell, fail } = this.#deps;
-    this.#loading ??= import("../observe/access-outputs.ts").then(({ AccessOutputs }) => {
-      this.#outputs = new AccessOutputs({
-        ...{ accessLog: this.access, clock: loop, timers: loop.wheel },
-        write: (to, lines, dropped) => tell({ type: "access", to, lines, dropped }),
+    this.#loading ??= loop
+      .waitFor(import("../observe/access-outputs.ts"))
+      .then(({ AccessOutputs }) => {
+        this.#outputs = new AccessOutputs({
+          ...{ accessLog: this.access, clock: loop, timers: loop.wheel },
+          write: (to, lines, dropped) => tell({ type: "access", to, lines, dropped }),
+        });
+        return this.#outputs;
       });
-      return this.#outputs;
-    });
     this.#loading.then(use).catch(fail);
   }
 }

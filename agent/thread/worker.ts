@@ -10,6 +10,7 @@ import {
   MESH_ALPN_STREAMS_LINKED,
   MESH_ALPNS,
 } from "../api/mesh-wire.ts";
+import type { PublicKey } from "../api/token-keys.ts";
 import { SeededRandom } from "../base/clock.ts";
 import type { Stream } from "../base/net.ts";
 import { FIRST_RULES_SLOT, SharedSlots } from "../base/slots.ts";
@@ -180,11 +181,8 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
       decisions,
       log,
       tokens: {
-        // Its package is loaded for the first token.
-        verify: async (...asked) => {
-          const { verifyToken } = await import("../pki/token-signature.ts");
-          return verifyToken(...asked);
-        },
+        verify: (...asked) => loop.waitFor(verifySignature(...asked)),
+        onJudging: () => loop.yieldSoon(),
         askKeys: (url) => tell({ type: "keys_wanted", url }),
       },
       isLocalAddress: (address) => isLocalAddress(loop, address),
@@ -218,7 +216,8 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
       if (streams.accept(stream, take) || opaque.accept(stream, take) || mover.accept(stream))
         return;
       if (stream.mesh?.alpn === MESH_ALPN_DATAGRAMS) datagrams.acceptMesh(stream);
-      else if (stream.mesh?.alpn === MESH_ALPN_HBONE) acceptHbone(plane, stream, bug);
+      else if (stream.mesh?.alpn === MESH_ALPN_HBONE)
+        loop.waitFor(acceptHbone(plane, stream)).catch(bug);
       else take(stream);
     },
     refusedPeer: (reason, address, serverName) =>
@@ -423,18 +422,23 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
 }
 
 /** Few hosts have peers that speak it: its code is loaded when the first comes, and that one waits. */
-function acceptHbone(plane: DataPlane, stream: Stream, bug: (error: unknown) => void): void {
+async function acceptHbone(plane: DataPlane, stream: Stream): Promise<void> {
   stream.pause();
-  import("../proxy/hbone.ts")
-    .then(({ serveHbone }) => {
-      if (!stream.isOpen) return;
-      plane.acceptTunnels(stream, (peer) => serveHbone(plane, stream, peer));
-      stream.resume();
-    })
-    .catch((error) => {
-      stream.reset();
-      bug(error);
-    });
+  try {
+    const { serveHbone } = await import("../proxy/hbone.ts");
+    if (!stream.isOpen) return;
+    plane.acceptTunnels(stream, (peer) => serveHbone(plane, stream, peer));
+    stream.resume();
+  } catch (error) {
+    stream.reset();
+    throw error;
+  }
+}
+
+/** Its package is loaded for the first token. */
+async function verifySignature(token: string, algorithm: string, key: PublicKey): Promise<boolean> {
+  const { verifyToken } = await import("../pki/token-signature.ts");
+  return verifyToken(token, algorithm, key);
 }
 
 /** See worker-held-calls.ts. */
@@ -447,7 +451,7 @@ function holdCalls(
   let begun: Promise<ThreadHeldCalls> | undefined;
   return {
     begin(): void {
-      begun ??= import("./held-calls.ts").then(({ startHeldCalls }) =>
+      begun ??= loop.waitFor(import("./held-calls.ts")).then(({ startHeldCalls }) =>
         startHeldCalls(loop, plane, containerPort, {
           onSent: (container) => tell({ type: "forgotten", container }),
           ask: (turn, call) => tell({ type: "whose_call", turn, call }),

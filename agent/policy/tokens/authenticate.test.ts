@@ -41,12 +41,13 @@ const sign = (claims: object, by = "ES256", header: object = {}): Promise<string
     .sign(signer(by).privateKey);
 
 let verified: number;
+let judgings: number;
 let wanted: string[];
 let nowMs: number;
 let book: KeyBook;
 let desk: TokenDesk;
 beforeEach(() => {
-  [verified, wanted, nowMs] = [0, [], NOW_MS];
+  [verified, judgings, wanted, nowMs] = [0, 0, [], NOW_MS];
   book = new KeyBook((url) => wanted.push(url));
   desk = new TokenDesk({
     keys: book,
@@ -55,6 +56,7 @@ beforeEach(() => {
       verified++;
       return verifyToken(...asked);
     },
+    onJudging: () => void judgings++,
     bug: (error) => {
       throw error;
     },
@@ -104,6 +106,12 @@ describe("a token", () => {
       expect(await ask(of, bearer(await sign({ sub: by }, by)))).toBe(by);
     },
   );
+
+  test("that fits no key asks the loop to yield, though no signature is checked", async () => {
+    const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
+    expect(await ask(of, bearer(await sign({}, "other")))).toStartWith("401 ");
+    expect([verified, judgings]).toEqual([0, 1]);
+  });
 
   test("is verified once, and then known by all its bytes", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });

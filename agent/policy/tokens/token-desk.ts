@@ -13,6 +13,8 @@ import { TokenCache } from "./token-cache.ts";
 
 export interface TokenDeskDeps extends JudgeDeps {
   bug(error: unknown): void;
+  /** A verdict waits for promise callbacks, which run only when the caller's event loop yields. */
+  onJudging?(): void;
 }
 
 /** For each thread; tokens have 1 or 2 KB. */
@@ -80,6 +82,7 @@ export class TokenDesk {
         this.#room.take(caller, -1);
       });
     this.#judging.set(key, done);
+    this.#deps.onJudging?.();
     return done;
   }
 

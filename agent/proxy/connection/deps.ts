@@ -16,6 +16,8 @@ export interface TokenDeps {
   readonly verify: JudgeDeps["verify"];
   /** Some token needs newer keys than are known of that URL; hearKeys() follows, always. */
   askKeys(url: string): void;
+  /** See TokenDeskDeps. */
+  onJudging?(): void;
 }
 
 export interface DataPlaneDeps {

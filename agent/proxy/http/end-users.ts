@@ -193,6 +193,7 @@ export function endUserBook({
   const desk = new TokenDesk({
     keys,
     verify: (...asked) => tokens.verify(...asked),
+    onJudging: () => tokens.onJudging?.(),
     wallMs: () => clock.wallMs(),
     bug,
   });
