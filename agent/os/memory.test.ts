@@ -4,6 +4,7 @@ import {
   collectGarbage,
   collectShortLived,
   collectWhenWorthIt,
+  collectWhileBusy,
   giveBack,
   MemoryTidy,
   shrinkHeap,
@@ -184,4 +185,21 @@ describe("a chunk that was made for one event", () => {
     expect(whole[60_000]).toBe(7);
     expect(loop.shortLivedBytes).toBe(82_767);
   });
+});
+
+test("a thread that is never idle collects every two minutes, and one with little to do never", () => {
+  const collectionsInAnHour = (eventsPerSecond: number, isIdleAtTimes = false): number => {
+    let [nowMs, count] = [0, 0];
+    const loop = { events: 0, nowMs: () => nowMs };
+    const afterTurn = collectWhileBusy(loop, () => count++);
+    for (; nowMs < 3_600_000; nowMs += 1_000) {
+      loop.events += eventsPerSecond;
+      afterTurn();
+      if (isIdleAtTimes && nowMs % 60_000 === 0) loop.events = 0;
+    }
+    return count;
+  };
+  expect(collectionsInAnHour(100_000)).toBe(29);
+  expect(collectionsInAnHour(2)).toBe(0);
+  expect(collectionsInAnHour(1_000, true)).toBe(0);
 });

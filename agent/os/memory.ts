@@ -65,6 +65,30 @@ export function collectWhenWorthIt(loop: { events: number }): void {
   collectGarbage();
 }
 
+/** A full collection stops a data thread for some milliseconds, so a busy one needs this much time and work between two. */
+const BUSY_GAP_MS = 120_000;
+const BUSY_EVENTS_MIN = 10_000;
+
+/** Returns what to call after each turn, for a thread that may never become idle. Connections that outlive a small collection are freed
+ *  only by a full one. The runtime puts that off for many minutes, in which four busy threads gathered 20 MB. */
+export function collectWhileBusy(
+  loop: { events: number; nowMs(): number },
+  collect = collectGarbage,
+): () => void {
+  let dueMs: number | undefined;
+  return () => {
+    if (loop.events < BUSY_EVENTS_MIN) {
+      dueMs = undefined;
+      return;
+    }
+    dueMs ??= loop.nowMs() + BUSY_GAP_MS;
+    if (loop.nowMs() < dueMs) return;
+    dueMs = undefined;
+    loop.events = 0;
+    collect();
+  };
+}
+
 const GROWTH_LOOK_MS = 2_000;
 const GROWTH_BYTES_MAX = 48 << 20;
 

@@ -30,7 +30,7 @@ import { HostChanges } from "../os/host-changes.ts";
 import { keptBy, keptConnections, threadOf } from "../os/listener-names.ts";
 import { ListenerStore } from "../os/listener-store.ts";
 import { Loop } from "../os/loop.ts";
-import { collectShortLived, collectWhenWorthIt } from "../os/memory.ts";
+import { collectShortLived, collectWhenWorthIt, collectWhileBusy } from "../os/memory.ts";
 import { MeshTls } from "../os/mesh-tls.ts";
 import { OsNetwork } from "../os/network.ts";
 import { isLocalAddress } from "../os/route.ts";
@@ -267,12 +267,14 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     pulse[0] = (pulse[0] as number) + 1;
   };
   const upkeep = new ThreadUpkeep(loop, beat, (news) => tell({ type: "heartbeat_news", news }));
+  const collectIfDue = collectWhileBusy(loop);
   loop.onTurnEnd = () => {
     beat();
     accessLog.flush();
     sharing.look();
     drain.look();
     collectShortLived(loop);
+    collectIfDue();
   };
   if (config.watchesHost) new HostChanges(loop, () => tell({ type: "host_changed" }));
   const assembly = new SnapshotAssembly();
