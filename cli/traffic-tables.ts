@@ -193,7 +193,7 @@ export const whyRefused = ({ edges }: GraphView): string[] =>
 /** What the numbers leave out, one line each; none: they leave out nothing. */
 export function notesOf({ notes }: GraphView): string[] {
   const { omitted, evicted, refused } = notes;
-  const lines: string[] = [];
+  const lines = [...(notes.missing ?? [])];
   if (omitted > 0)
     lines.push(`${omitted} requests and connections belong to edges that agents could not itemise`);
   if (evicted > 0) lines.push(`${evicted} edges were dropped: the server keeps 5,000`);

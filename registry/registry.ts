@@ -11,7 +11,7 @@ import type { Log } from "../agent/base/log.ts";
 import { GossipSession } from "../agent/control/gossip-session.ts";
 import { PoolList } from "../agent/control/pool-list.ts";
 import { postJson } from "../agent/control/server-client.ts";
-import { serverTls } from "../agent/control/server-tls.ts";
+import { type OwnCertificate, serverTls } from "../agent/control/server-tls.ts";
 import { WATCHED_BY_OTHERS } from "../agent/membership/neighbours.ts";
 import { hostAddresses, listensIpv6 } from "../agent/os/host-facts.ts";
 import { openSigningKey, signText } from "../agent/pki/signature.ts";
@@ -40,6 +40,7 @@ import { Observations } from "./http/observations.ts";
 import { RETURN_GRACE_DEFAULT_MS } from "./http/returning.ts";
 import { ServerNames, urlOf } from "./http/server-names.ts";
 import { Sessions } from "./http/sessions.ts";
+import { minuteQuestion, shareRoutes, topic } from "./http/shares.ts";
 import { metricsRoutes } from "./metrics/routes.ts";
 import { ServerMeter } from "./metrics/server-meter.ts";
 import { LoginBook } from "./people/login-book.ts";
@@ -52,12 +53,15 @@ import { Hub } from "./push/hub.ts";
 import { JoinBatches } from "./push/join-batches.ts";
 import { Mesh } from "./push/mesh.ts";
 import { NO_FACTS } from "./push/mesh-facts.ts";
+import { MeshTraffic } from "./push/mesh-traffic.ts";
+import { OtherServers } from "./push/other-servers.ts";
 import { Recordings } from "./push/recordings.ts";
 import { RolloutKeeper } from "./push/rollout-keeper.ts";
 import { readSeries, writeSeries } from "./push/series-file.ts";
 import { ServerPresence } from "./push/server-presence.ts";
 import { StepKeeper } from "./push/step-keeper.ts";
 import { TrafficSeries } from "./push/traffic-series.ts";
+import { trafficShareOf, windowShape } from "./push/traffic-share.ts";
 import { storedPart } from "./sources/part-change.ts";
 import { Sources } from "./sources/sources.ts";
 import type { SourcesFile } from "./sources/sources-file.ts";
@@ -142,8 +146,22 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     const signer = new ServerSigner();
     const edges = new EdgeHistory({ clock, log });
     const seriesFile = join(config.stateDir, "traffic-series");
+    const trust = () => ({ trustDomain: config.trustDomain, roots: issuer.trustBundle });
+    const ownId = randomBytes(8).toString("hex");
+    const others: OtherServers = new OtherServers({
+      ...{ ownId, clock, timers },
+      servers: () => presence.peers,
+      ownUrls: () => names.urls(port),
+      post: (url, body, signal) =>
+        postJson(url, body, { ...serverTls(trust(), signer.credentials), signal }),
+    });
     const series = new TrafficSeries(
-      { clock, edges, facts: () => hub.latest?.facts ?? NO_FACTS },
+      {
+        clock,
+        edges,
+        facts: () => hub.latest?.facts ?? NO_FACTS,
+        hasOtherServers: () => !others.isAlone,
+      },
       readSeries(seriesFile, log),
     );
     let gossip: GossipSession | undefined;
@@ -165,6 +183,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       heardRollouts: (host, report) => rollouts?.hear(host, report),
     });
     const recordings = new Recordings({ hub, edges, clock, timers, log });
+    const traffic = new MeshTraffic({ edges, series, others, hub, clock, timers, log });
     const settings: MeshSettings = {
       trustDomain: config.trustDomain,
       rootNamespace: ROOT_NAMESPACE,
@@ -207,7 +226,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     const live = new Live({
       sessions: operators,
       hub,
-      graph: (windowSeconds) => graphNow({ hub, edges, clock }, windowSeconds, "service"),
+      graph: (windowSeconds) => graphNow({ hub, traffic, clock }, windowSeconds, "service"),
       rollouts: () => rollouts?.views() ?? [],
       timers,
       log,
@@ -227,21 +246,22 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       state: () => store.state(),
       discover: (source, compute) => mesh.discover(source, compute),
     });
-    const presence = new ServerPresence({
+    const presence: ServerPresence = new ServerPresence({
       ...{ store, timers, log },
       ownUrls: () => names.urls(port),
       hostCount: () => hub.latest?.hosts.length ?? 0,
-      onList: (list) => hub.publishServers(list),
-      isReadyAt: async (url) => {
-        const trust = { trustDomain: config.trustDomain, roots: issuer.trustBundle };
-        return (await postJson(new URL(READY_PATH, url), {}, serverTls(trust, undefined))).ok;
+      onList: (list) => {
+        hub.publishServers(list);
+        traffic.follow();
       },
+      isReadyAt: async (url) =>
+        (await postJson(new URL(READY_PATH, url), {}, serverTls(trust(), undefined))).ok,
       handOver: () => hub.handOver(),
     });
     const door = makeLocalDoor(config.stateDir);
     const version = process.env["IRONMESH_VERSION"] ?? "0.0.0-dev";
     const app = createApp({
-      ...{ store, mesh, hub, edges, issuer, clock, log, limits },
+      ...{ store, mesh, hub, edges, traffic, issuer, clock, log, limits },
       ...adoption,
       ...{ secrets, orders, people, logins, vault },
       joins: new JoinBatches({
@@ -270,7 +290,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     app.route(
       "/",
       dashboardRoutes({
-        ...{ store, mesh, hub, clock, log, people, logins, limits, series, changes },
+        ...{ store, mesh, hub, clock, log, people, logins, limits, series, traffic, changes },
         sessions: operators,
         ...adoption,
       }),
@@ -302,6 +322,11 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         isReady: () => presence.isReady,
       }),
     );
+    const topics = {
+      traffic: topic(windowShape, (window) => trafficShareOf(edges, hub.connectedHosts, window)),
+      minute: topic(minuteQuestion, ({ minute }) => traffic.minute(minute)),
+    };
+    app.route("/", shareRoutes({ trustDomain: config.trustDomain, ownId }, topics));
     const sessions = new Sessions(config, { hub, store, clock, timers, log, limits });
     const credentials = await issuer.issueServer(names.certify());
     await signer.adopt(credentials);
@@ -344,6 +369,8 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         renewal.cancel();
         live.close();
         recordings.stop();
+        traffic.stop();
+        others.stop();
         reports.close();
         rollouts?.stop();
         steps.stop();
@@ -476,10 +503,13 @@ class ServerSigner implements ManifestSigner {
   #current: { readonly key: CryptoKey; readonly certificates: readonly string[] } | undefined;
 
   notAfterMs = 0;
+  /** This server also shows them when it asks another server. */
+  credentials: OwnCertificate | undefined;
 
   async adopt({ keyPem, certificates, notAfterMs }: ServerCredentials): Promise<void> {
     this.#current = { key: await openSigningKey(keyPem), certificates };
     this.notAfterMs = notAfterMs;
+    this.credentials = { keyPem, certificates };
   }
 
   async sign(payload: string) {

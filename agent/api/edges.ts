@@ -107,6 +107,8 @@ export interface GraphNotes {
   readonly evicted: number;
   /** Samples that were refused because the host may not say that, by reason. */
   readonly refused: { readonly [reason: string]: number };
+  /** A sentence for each other config server whose traffic is missing. Absent: none is. */
+  readonly missing?: readonly string[];
 }
 
 /** `idle`: no traffic in the window. */
@@ -193,6 +195,6 @@ export interface EndpointView {
   readonly workload: string;
   readonly version: string | undefined;
   readonly identity: string | undefined;
-  /** Whether its agent talks to this server now; undefined where there is no agent. */
+  /** Whether its agent talks to a config server now; undefined where there is no agent. */
   readonly isConnected: boolean | undefined;
 }

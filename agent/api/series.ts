@@ -21,6 +21,8 @@ export interface SeriesView {
   readonly sinceMs: number;
   /** False: the server keeps no series for this service, because all places are taken. */
   readonly isKept: boolean;
+  /** The minutes of this range that lack another config server's traffic, and the start of the last one. Absent: there are none. */
+  readonly partial?: { readonly minutes: number; readonly lastAtMs: number };
   /** One value a step. Null: unknown, or a ratio or latency without calls. */
   readonly values: { readonly [measure in Measure]: readonly (number | null)[] };
 }

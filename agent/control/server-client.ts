@@ -59,7 +59,10 @@ export class HttpsServerClient implements ServerClient {
 export async function postJson(
   url: URL,
   body: unknown,
-  tls: ServerTlsOptions & { readonly localAddress?: string | undefined },
+  tls: ServerTlsOptions & {
+    readonly localAddress?: string | undefined;
+    readonly signal?: AbortSignal;
+  },
 ): Promise<Result<unknown, RequestFailure>> {
   const { request } = await import("node:https"); // Renewals are rare: an agent's start does not pay for it.
   const text = JSON.stringify(body);

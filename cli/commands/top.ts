@@ -65,7 +65,8 @@ async function top(around: Surroundings, options: TopOptions): Promise<void> {
       const table = await tableText(edgesTable(graph, paint), terminal.isColour);
       const time = new Date(graph.atMs).toISOString().slice(11, 19);
       const title = `${time} UTC   last ${graph.windowSeconds} s   ${client.server}`;
-      terminal.out(`${terminal.isColour ? HOME_AND_CLEAR : ""}${title}\n${table}`);
+      const head = [title, ...(graph.notes.missing ?? [])].join("\n");
+      terminal.out(`${terminal.isColour ? HOME_AND_CLEAR : ""}${head}\n${table}`);
     }
     if (options.rounds !== undefined && round >= options.rounds) return;
     await terminal.sleep(options.every * 1_000);

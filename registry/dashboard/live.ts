@@ -37,7 +37,7 @@ export const isLive = ({ url }: IncomingMessage): boolean => url === LIVE_PATH;
 export interface LiveDeps {
   readonly sessions: OperatorSessions;
   readonly hub: Hub;
-  graph(windowSeconds: number): GraphView;
+  graph(windowSeconds: number): Promise<{ graph: GraphView; connected: number }>;
   rollouts(): readonly RolloutView[];
   readonly timers: Timers;
   readonly log: Log;
@@ -137,31 +137,38 @@ export class Live {
     });
   }
 
-  /** The session first: who was logged out sees nothing more. */
+  /** Each page waits for its own window only, so a silent server delays a push once. */
   async #push(): Promise<void> {
-    const { hub, sessions, graph } = this.#deps;
-    const rollouts = this.#deps.rollouts().slice(0, ROLLOUTS_SHOWN_MAX);
-    const mesh = {
-      version: hub.latest?.position.version ?? 0,
-      hosts: hub.latest?.facts.hostCount ?? 0,
-      connected: hub.connectedHosts.length,
-    };
-    const texts = new Map<number, string>();
-    for (const viewer of [...this.#viewers]) {
-      const { ws, secret, windowSeconds } = viewer;
-      if ((await sessions.find(secret)) === undefined) {
-        ws.close(LIVE_CLOSE.loggedOut, "log in again");
-        continue;
-      }
-      if (windowSeconds === undefined || ws.bufferedAmount > UNSENT_BYTES_MAX) continue;
-      if (viewer.skips-- > 0) continue;
+    const texts = new Map<number, Promise<string>>();
+    const pushed = [...this.#viewers].map(async (viewer) => {
+      const { ws, windowSeconds } = viewer;
+      if (!(await this.#isLoggedIn(viewer))) return;
+      if (windowSeconds === undefined || ws.bufferedAmount > UNSENT_BYTES_MAX) return;
+      if (viewer.skips-- > 0) return;
       viewer.skips = viewer.isResting ? RESTING_SKIPS : 0;
-      const text =
-        texts.get(windowSeconds) ??
-        JSON.stringify({ graph: graph(windowSeconds), mesh, rollouts } satisfies LiveView);
-      texts.set(windowSeconds, text);
-      ws.send(text, () => undefined); // a connection that is gone tells by its close
-    }
+      const asked = texts.get(windowSeconds) ?? this.#textOf(windowSeconds);
+      texts.set(windowSeconds, asked);
+      const text = await asked;
+      // A page that has changed its window meanwhile has a push of its own.
+      if (viewer.windowSeconds === windowSeconds) ws.send(text, () => undefined); // a connection that is gone tells by its close
+    });
+    await Promise.all(pushed);
+  }
+
+  /** Closes the page of an operator who was logged out. */
+  async #isLoggedIn({ ws, secret }: Viewer): Promise<boolean> {
+    if ((await this.#deps.sessions.find(secret)) !== undefined) return true;
+    ws.close(LIVE_CLOSE.loggedOut, "log in again");
+    return false;
+  }
+
+  async #textOf(windowSeconds: number): Promise<string> {
+    const { graph, connected } = await this.#deps.graph(windowSeconds);
+    const { latest } = this.#deps.hub;
+    const hosts = latest?.facts.hostCount ?? 0;
+    const mesh = { version: latest?.position.version ?? 0, hosts, connected };
+    const rollouts = this.#deps.rollouts().slice(0, ROLLOUTS_SHOWN_MAX);
+    return JSON.stringify({ graph, mesh, rollouts } satisfies LiveView);
   }
 }
 

@@ -23,6 +23,7 @@ import { NEW_OPERATOR_TOKEN, OPERATOR_REFUSALS, operatorOf } from "../http/opera
 import type { Bindings } from "../http/peer.ts";
 import type { LoginBook } from "../people/login-book.ts";
 import { NO_FACTS } from "../push/mesh-facts.ts";
+import type { MeshTraffic } from "../push/mesh-traffic.ts";
 import type { TrafficSeries } from "../push/traffic-series.ts";
 import type { Store } from "../store/store.ts";
 import { ASSETS } from "./assets.ts";
@@ -40,6 +41,7 @@ const LOGIN_BYTES_MAX = 4_096;
 
 export interface DashboardDeps extends ExplainDeps, AdoptionDeps, LoginRoutesDeps {
   readonly series: TrafficSeries;
+  readonly traffic: MeshTraffic;
   readonly changes: ChangeIndex;
   readonly people: LoginBook;
   readonly store: Store;
@@ -153,13 +155,14 @@ const keepCookie = (c: Context, secret: string, lifetimeMs: number): void =>
 
 async function serviceAnswer(
   c: Context<Env>,
-  { changes, hub, sessions }: DashboardDeps,
+  { changes, hub, sessions, traffic }: DashboardDeps,
 ): Promise<Response> {
   if ((await sessions.find(getCookie(c, COOKIE, "host"))) === undefined) return refuseNobody(c);
+  const { connected } = await traffic.lastMinute();
   const view = serviceView(hub.latest?.facts ?? NO_FACTS, {
     host: c.req.query("host") ?? "",
     rootNamespace: ROOT_NAMESPACE,
-    connectedHosts: hub.connectedHosts,
+    connectedHosts: [...connected],
     changes: (await changes.read()).changes,
   });
   if (view === undefined) return refuse(c, 404, "not_found", "there is no such service any more");

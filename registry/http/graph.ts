@@ -1,6 +1,7 @@
 // Who calls whom, for operators: a window of the edge history as nodes and edges.
 import { Hono } from "hono";
 import {
+  EDGE_REPORT_INTERVAL_MS,
   type GraphView,
   WINDOW_SECONDS_DEFAULT,
   WINDOW_SECONDS_MAX,
@@ -10,23 +11,33 @@ import type { Clock } from "../../agent/base/clock.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { graphOf } from "../push/edge-graph.ts";
 import type { EdgeHistory } from "../push/edge-history.ts";
+import { windowBefore } from "../push/edge-record.ts";
 import type { Hub } from "../push/hub.ts";
 import { NO_FACTS } from "../push/mesh-facts.ts";
+import type { MeshTraffic } from "../push/mesh-traffic.ts";
 import { refuse } from "./answers.ts";
 import type { Bindings } from "./peer.ts";
 
 export interface GraphDeps {
   readonly hub: Hub;
   readonly edges: EdgeHistory;
+  readonly traffic: MeshTraffic;
   readonly clock: Clock;
 }
 
-export const graphNow = (
-  { hub, edges, clock }: GraphDeps,
+/** Of all servers. `connected`: the hosts with a session at one of them. */
+export async function graphNow(
+  { hub, traffic, clock }: Omit<GraphDeps, "edges">,
   windowSeconds: number,
   by: "service" | "workload",
-): GraphView =>
-  graphOf(edges, hub.latest?.facts ?? NO_FACTS, { nowMs: clock.wallMs(), windowSeconds, by });
+): Promise<{ graph: GraphView; connected: number }> {
+  const nowMs = clock.wallMs();
+  const whole = await traffic.read(
+    windowBefore(nowMs, windowSeconds * 1_000, EDGE_REPORT_INTERVAL_MS),
+  );
+  const graph = graphOf(whole, hub.latest?.facts ?? NO_FACTS, { nowMs, windowSeconds, by });
+  return { graph, connected: whole.connected.size };
+}
 
 export function parseWindow(text: string | undefined): Result<number, string> {
   const seconds = text === undefined ? WINDOW_SECONDS_DEFAULT : Number(text);
@@ -36,12 +47,12 @@ export function parseWindow(text: string | undefined): Result<number, string> {
 }
 
 export function graphRoutes(deps: GraphDeps) {
-  return new Hono<{ Bindings: Bindings }>().get("/v1/graph", (c) => {
+  return new Hono<{ Bindings: Bindings }>().get("/v1/graph", async (c) => {
     const window = parseWindow(c.req.query("window"));
     if (!window.ok) return refuse(c, 400, "invalid_window", window.error);
     const by = c.req.query("by") ?? "service";
     if (by !== "service" && by !== "workload")
       return refuse(c, 400, "invalid_by", "by must be service or workload");
-    return c.json(graphNow(deps, window.value, by) satisfies GraphView);
+    return c.json((await graphNow(deps, window.value, by)).graph satisfies GraphView);
   });
 }

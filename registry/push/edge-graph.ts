@@ -7,6 +7,7 @@ import {
   type EdgeEnd,
   type EdgeView,
   type FailedAnswer,
+  type GraphNotes,
   type GraphView,
   type NodeView,
   UNKNOWN,
@@ -21,8 +22,7 @@ import {
   REFUSED_RATIO,
   refusedRatioOf,
 } from "./edge-figures.ts";
-import type { EdgeHistory } from "./edge-history.ts";
-import { type EdgeRecord, FIELD, FIELDS, type Window, windowBefore } from "./edge-record.ts";
+import { FIELD, FIELDS, type SummedEdge, type Window, windowBefore } from "./edge-record.ts";
 import type { MeshFacts } from "./mesh-facts.ts";
 
 export interface GraphQuestion {
@@ -32,7 +32,7 @@ export interface GraphQuestion {
 }
 
 interface Heard {
-  readonly record: EdgeRecord;
+  readonly record: SummedEdge;
   readonly sum: Float64Array;
   readonly answers: readonly FailedAnswer[];
 }
@@ -49,11 +49,12 @@ interface Edge {
 }
 
 export function graphOf(
-  history: EdgeHistory,
+  history: History & GraphNotes,
   facts: MeshFacts,
   question: GraphQuestion,
 ): GraphView {
   const { nowMs, windowSeconds, by } = question;
+  const { omitted, evicted, refused, missing = [] } = history;
   const naming = new Naming(facts, by);
   const edges = merged(oneWord(heardIn(history, question)), naming);
   const nodes = new Map<string, { node: Node; sum: Float64Array }>();
@@ -74,7 +75,7 @@ export function graphOf(
       .map(({ node, sum }) => nodeView(node, sum, windowSeconds, facts))
       .sort((a, b) => (a.id < b.id ? -1 : 1)),
     edges: edges.map((edge) => edgeView(edge, windowSeconds)).sort(byTrouble),
-    notes: { omitted: history.omitted, evicted: history.evicted, refused: history.refused },
+    notes: { omitted, evicted, refused, ...(missing.length === 0 ? {} : { missing }) },
   };
 }
 
@@ -86,7 +87,7 @@ export interface RedEdge extends Pick<Edge, "source" | "destination" | "protocol
   /** Larger is worse. Failing is worse than refused. */
   readonly severity: number;
   /** Of both ends, with failed or refused calls; the most first. */
-  readonly records: readonly EdgeRecord[];
+  readonly records: readonly SummedEdge[];
 }
 
 /** Judged by the shortest window. An edge that is red in a longer window was red in one of these. */
@@ -111,7 +112,9 @@ export function redEdges(history: History, facts: MeshFacts, nowMs: number): Red
   });
 }
 
-type History = Pick<EdgeHistory, "records">;
+interface History {
+  readonly records: Iterable<SummedEdge>;
+}
 
 function heardIn(history: History, { nowMs, windowSeconds }: GraphQuestion): Heard[] {
   const window = windowBefore(nowMs, windowSeconds * 1000, EDGE_REPORT_INTERVAL_MS);
@@ -124,7 +127,7 @@ function heardIn(history: History, { nowMs, windowSeconds }: GraphQuestion): Hea
 }
 
 /** The calls of a window (FIELDS numbers) by the host of the called service, or UNKNOWN. Each call counts once. */
-export function sumsByService(history: EdgeHistory, window: Window): Map<string, Float64Array> {
+export function sumsByService(history: History, window: Window): Map<string, Float64Array> {
   const heard = [...history.records].map((record) => {
     const sum = new Float64Array(FIELDS);
     record.sum(sum, window);
@@ -151,7 +154,9 @@ function oneWord(heard: readonly Heard[]): Heard[] {
       destination.workload,
       protocol,
     ]);
-    groups.set(key, [...(groups.get(key) ?? []), one]);
+    const group = groups.get(key);
+    if (group === undefined) groups.set(key, [one]);
+    else group.push(one);
   }
   return [...groups.values()].flatMap((group) => {
     const bySource = group.filter(({ record }) => record.facts.reporter === "source");

@@ -22,7 +22,7 @@ const end = z.strictObject({
   identity: z.string().min(1).max(1_024),
 });
 
-const sample = z.strictObject({
+export const edgeSample = z.strictObject({
   reporter: z.enum(["source", "destination"]),
   source: end,
   destination: end,
@@ -57,6 +57,6 @@ export const edgeReport = z.strictObject({
     .int()
     .min(1)
     .transform((ms) => Math.min(ms, REPORT_OVER_MAX_MS)),
-  edges: z.array(sample).max(EDGES_PER_REPORT_MAX),
+  edges: z.array(edgeSample).max(EDGES_PER_REPORT_MAX),
   omitted: count,
 });

@@ -15,7 +15,7 @@ export const MINUTE_MS = 60_000;
 /** An hour, and the two that a window of an hour may reach over it. */
 export const MINUTES = 62;
 /** Kinds of failed answers of the last reports that are remembered by name. */
-const ANSWERS_KEPT = 48;
+export const ANSWERS_KEPT = 48;
 
 /** Where each number stands in a slot; latencies follow. */
 export const FIELD = {
@@ -139,6 +139,9 @@ export class EdgeRecord {
     return this.#answers.filter(({ atMs }) => atMs >= fromMs);
   }
 }
+
+/** A record of this server, or another server's sums of one. */
+export type SummedEdge = Pick<EdgeRecord, "host" | "facts" | "sum" | "answersSince">;
 
 function amountsOf(sample: EdgeSample): Float64Array {
   const amounts = new Float64Array(FIELDS);

@@ -2,13 +2,20 @@
 import { existsSync, readFileSync, renameSync, writeFileSync } from "node:fs";
 import * as z from "zod";
 import type { Log } from "../../agent/base/log.ts";
-import { type SavedSeries, SERIES_BYTES, SERIES_MAX, SLOTS } from "./traffic-series.ts";
+import {
+  PARTIAL_MAX,
+  type SavedSeries,
+  SERIES_BYTES,
+  SERIES_MAX,
+  SLOTS,
+} from "./traffic-series.ts";
 
 const FORMAT = 1;
 const headShape = z.object({
   format: z.literal(FORMAT),
   sinceMs: z.number(),
   fullAtMs: z.number(),
+  partial: z.array(z.number()).max(PARTIAL_MAX).default([]),
   stamps: z.array(z.number()).length(SLOTS),
   services: z.array(z.tuple([z.string(), z.number()])).max(SERIES_MAX),
 });

@@ -37,6 +37,7 @@ export interface PresenceDeps {
 export class ServerPresence {
   readonly #deps: PresenceDeps;
   #others: readonly (readonly string[])[] = [];
+  #peers: ServerList["servers"] = [];
   #told = "";
   #timer: Timer | undefined;
   #isStopped = false;
@@ -55,6 +56,11 @@ export class ServerPresence {
   /** The URLs of each other server. */
   get others(): ServerList["servers"] {
     return this.#others.length === 0 ? [] : serverListOf(this.#others, 0).servers;
+  }
+
+  /** The list that agents get, without this server's entry. If servers advertise each other's URLs, one of these leads to this server. */
+  get peers(): ServerList["servers"] {
+    return this.#peers;
   }
 
   /** The last look reached the store. */
@@ -93,7 +99,10 @@ export class ServerPresence {
     }
     const list = serverListOf([own, ...this.#others], hostCount());
     const text = JSON.stringify(list);
-    if (text !== this.#told) onList(list);
+    if (text === this.#told) return;
+    const peers = list.servers.filter((urls) => urls.length > 0 && urls.join() !== own.join());
+    this.#peers = this.#others.length === 0 ? [] : peers;
+    onList(list);
     this.#told = text;
   }
 

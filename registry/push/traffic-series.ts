@@ -1,6 +1,7 @@
 // Traffic of the last hour and the last day, for the mesh and for each service, in memory of a fixed size (record 91).
 // Each step is computed from the edge history, so the series count the same calls as the graph.
 // There is no timer: a report or a question closes the steps that have ended.
+// With several servers, mesh-traffic.ts hands in each minute of the whole mesh, which replaces this server's own sums.
 import { EDGE_REPORT_INTERVAL_MS } from "../../agent/api/edges.ts";
 import type { Measure, SeriesRange, SeriesView } from "../../agent/api/series.ts";
 import type { Clock } from "../../agent/base/clock.ts";
@@ -35,6 +36,13 @@ const FINAL_AFTER_MS = REPORT_OVER_MAX_MS + EDGE_REPORT_INTERVAL_MS;
 /** A larger move of the wall clock against the monotonic clock leaves a gap. */
 const JUMP_MS = MINUTE_MS;
 
+/** A day's minutes. */
+export const PARTIAL_MAX = 1_440;
+/** The mesh's minutes are kept until their longest step is final. */
+const SHARED_MINUTES = 8;
+/** With several servers, a minute's sums have arrived by then. */
+const SHARED_AFTER_MS = 15_000;
+
 interface Series {
   readonly numbers: Float32Array;
   busyAtMs: number;
@@ -45,6 +53,8 @@ export interface SavedSeries {
   readonly sinceMs: number;
   readonly fullAtMs: number;
   readonly stamps: readonly number[];
+  /** Minutes that lack another server's traffic. */
+  readonly partial: readonly number[];
   readonly mesh: Series;
   readonly services: Map<string, Series>;
 }
@@ -53,6 +63,7 @@ export interface TrafficSeriesDeps {
   readonly clock: Clock;
   readonly edges: EdgeHistory;
   facts(): MeshFacts;
+  hasOtherServers?(): boolean;
 }
 
 export class TrafficSeries {
@@ -70,11 +81,15 @@ export class TrafficSeries {
   /** When a service last found no place. */
   #fullAtMs: number;
   #heardAtMs = Number.NEGATIVE_INFINITY;
+  /** The whole mesh's sums by minute and service. */
+  readonly #shared = new Map<number, ReadonlyMap<string, Float64Array>>();
+  #partial: readonly number[];
 
   constructor(deps: TrafficSeriesDeps, saved?: SavedSeries) {
     this.#deps = deps;
     this.#sinceMs = Math.min(deps.clock.wallMs(), saved?.sinceMs ?? Number.POSITIVE_INFINITY);
     this.#fullAtMs = saved?.fullAtMs ?? 0;
+    this.#partial = saved?.partial ?? [];
     this.#mesh = saved?.mesh ?? newSeries();
     this.#services = saved?.services ?? new Map();
     this.#stamps.set(saved?.stamps ?? []);
@@ -84,6 +99,20 @@ export class TrafficSeries {
   /** Call before the history hears a report, because the history then overwrites its oldest minutes. */
   beforeReport(): void {
     this.#heardAtMs = this.#catchUp();
+  }
+
+  /** A minute of all servers, by service. It has no effect on a step that is final. */
+  hearMinute(minute: number, sums: ReadonlyMap<string, Float64Array>, isWhole: boolean): void {
+    this.#catchUp();
+    for (const old of this.#shared.keys())
+      if (Math.abs(minute - old) >= SHARED_MINUTES) this.#shared.delete(old);
+    if (minute < this.#next.hour) return;
+    // A server that ended after the first round must not take its share along.
+    if (!isWhole && this.#shared.has(minute)) return;
+    this.#shared.set(minute, sums);
+    const others = this.#partial.filter((one) => one !== minute);
+    this.#partial = isWhole ? others : [...others, minute].slice(-PARTIAL_MAX);
+    this.#drafted.clear();
   }
 
   /** `service`: a canonical host, or undefined for the whole mesh. */
@@ -104,20 +133,27 @@ export class TrafficSeries {
     const columns = MEASURES.map((name, i) => [name, column(i)]);
     const values: SeriesView["values"] = Object.fromEntries(columns);
     const fromMs = (end - steps) * stepMs;
-    return { fromMs, stepMs, sinceMs: this.#sinceMs, isKept, values };
+    const times = this.#partial
+      .map((minute) => minute * MINUTE_MS)
+      .filter((atMs) => atMs >= fromMs && atMs < end * stepMs);
+    const partial = { minutes: times.length, lastAtMs: Math.max(...times) };
+    const view = { fromMs, stepMs, sinceMs: this.#sinceMs, isKept, values };
+    return times.length === 0 ? view : { ...view, partial };
   }
 
   /** Every step that has ended. The result shares this object's arrays. */
   saved(): SavedSeries {
     for (const range of RANGES) this.#draft(range);
     const [sinceMs, fullAtMs, stamps] = [this.#sinceMs, this.#fullAtMs, [...this.#stamps]];
-    return { sinceMs, fullAtMs, stamps, mesh: this.#mesh, services: this.#services };
+    const partial = this.#partial;
+    return { sinceMs, fullAtMs, stamps, partial, mesh: this.#mesh, services: this.#services };
   }
 
   /** Writes the steps that have ended but are not final, and returns the open step. A flood of questions sums them only once a report interval. */
   #draft(range: SeriesRange): number {
     const nowMs = this.#catchUp();
-    const end = Math.floor((nowMs - EDGE_REPORT_INTERVAL_MS) / RINGS[range].stepMs);
+    const lagMs = this.#deps.hasOtherServers?.() ? SHARED_AFTER_MS : EDGE_REPORT_INTERVAL_MS;
+    const end = Math.floor((nowMs - lagMs) / RINGS[range].stepMs);
     const [tick, facts] = [Math.floor(nowMs / EDGE_REPORT_INTERVAL_MS), this.#deps.facts()];
     const last = this.#drafted.get(range);
     if (last?.tick === tick && last.facts.deref() === facts) return end;
@@ -138,19 +174,25 @@ export class TrafficSeries {
       if (hasJumped) this.#next[range] = Math.ceil(nowMs / stepMs);
       const end = Math.floor((nowMs - FINAL_AFTER_MS) / stepMs);
       this.#next[range] = Math.max(this.#next[range], end - steps);
-      while (this.#next[range] < end) this.#write(range, this.#next[range]++);
+      while (this.#next[range] < end) {
+        if (range === "hour") this.#noteIfSkipped(this.#next.hour);
+        this.#write(range, this.#next[range]++);
+      }
     }
     return nowMs;
+  }
+
+  /** A stalled server may skip a minute's round. That minute then has only its own sums. */
+  #noteIfSkipped(minute: number): void {
+    if (this.#shared.has(minute) || ![...this.#shared.keys()].some((one) => one < minute)) return;
+    if (this.#deps.hasOtherServers?.())
+      this.#partial = [...this.#partial, minute].slice(-PARTIAL_MAX);
   }
 
   #write(range: SeriesRange, step: number): void {
     const { stepMs } = RINGS[range];
     const atMs = step * stepMs;
-    const [firstSlot, endSlot] = [atMs / MINUTE_MS, (atMs + stepMs) / MINUTE_MS];
-    const sums =
-      atMs > this.#heardAtMs
-        ? new Map<string, Float64Array>()
-        : sumsByService(this.#deps.edges, { slotMs: MINUTE_MS, firstSlot, endSlot });
+    const sums = this.#sums(atMs / MINUTE_MS, (atMs + stepMs) / MINUTE_MS);
     const slot = slotOf(range, step);
     const at = slot * MEASURES.length;
     this.#stamps[slot] = step;
@@ -170,6 +212,24 @@ export class TrafficSeries {
       series.numbers.set(measuresOf(sum, stepMs), at);
     }
     this.#mesh.numbers.set(measuresOf(total, stepMs), at);
+  }
+
+  /** Of the minutes [first, end), by service. */
+  #sums(first: number, end: number): ReadonlyMap<string, Float64Array> {
+    const own = (firstSlot: number, endSlot: number): Map<string, Float64Array> =>
+      firstSlot * MINUTE_MS > this.#heardAtMs
+        ? new Map()
+        : sumsByService(this.#deps.edges, { slotMs: MINUTE_MS, firstSlot, endSlot });
+    const minutes = Array.from({ length: end - first }, (_, i) => first + i);
+    if (!minutes.some((minute) => this.#shared.has(minute))) return own(first, end);
+    const sums = new Map<string, Float64Array>();
+    for (const minute of minutes)
+      for (const [host, sum] of this.#shared.get(minute) ?? own(minute, minute + 1)) {
+        const total = sums.get(host) ?? new Float64Array(FIELDS);
+        addTo(total, sum);
+        sums.set(host, total);
+      }
+    return sums;
   }
 
   /** Only declared services get a place, so a host cannot fill the places with invented names. */

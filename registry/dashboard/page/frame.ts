@@ -180,7 +180,12 @@ export class Frame {
     setText(this.#version, `, version ${mesh.version}`);
     setAttribute(this.#pulse, "data-health", mesh.connected < mesh.hosts ? "degraded" : "ok");
     const { text, health } = sentenceOf(graph);
-    this.#say(text, health);
+    if (graph.notes.missing === undefined) this.#say(text, health);
+    else
+      this.#say(
+        `${text}; a server's traffic is missing`,
+        health === "failing" ? health : "degraded",
+      );
     this.#alarm = health === "failing" ? `✕ ${text}` : undefined;
     this.#showTitle();
     if (!this.#isPaused) this.#showLive();

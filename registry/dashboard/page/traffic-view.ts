@@ -110,7 +110,8 @@ class Traffic implements View {
     this.#services.show(services.sort((a, b) => TROUBLE[a.health] - TROUBLE[b.health]));
     const missing = [
       mesh.connected < mesh.hosts &&
-        `${mesh.connected} of ${mesh.hosts} hosts report to this server now. It counts only their reports.`,
+        `${mesh.connected} of ${mesh.hosts} hosts report now. Only their reports count.`,
+      ...(graph.notes.missing ?? []),
       graph.notes.omitted > 0 && `${graph.notes.omitted} calls exceeded the limits of edges.`,
     ];
     setText(this.#partial, missing.filter(Boolean).join(" "));
@@ -136,7 +137,7 @@ class Traffic implements View {
 }
 
 function keptText(series: SeriesView, isOutside: boolean): string {
-  const { isKept, sinceMs, fromMs, stepMs, values } = series;
+  const { isKept, sinceMs, fromMs, stepMs, values, partial } = series;
   if (!isKept)
     return "The server has no room for the series of this service. It counts for the mesh.";
   const zone = new Intl.DateTimeFormat("en").resolvedOptions().timeZone;
@@ -145,6 +146,8 @@ function keptText(series: SeriesView, isOutside: boolean): string {
     values.requestsPerSecond.every((value) => value === null) &&
       `The first point appears within ${(2 * stepMs) / 60_000} min.`,
     `One point is ${stepMs / 60_000} min. Times are in ${zone}.`,
+    partial &&
+      `Another config server's traffic is missing from ${partial.minutes} min, last at ${clockText(partial.lastAtMs / 1_000)}.`,
     sinceMs > fromMs &&
       `This server began to count at ${clockText(sinceMs / 1_000)} and keeps nothing older.`,
   ]
