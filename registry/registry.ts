@@ -26,6 +26,7 @@ import { CertificateOrders } from "./credentials/certificate-orders.ts";
 import { SecretBook } from "./credentials/kept-secrets.ts";
 import { AgentReports } from "./dashboard/agent-reports.ts";
 import { ChangeIndex } from "./dashboard/change-index.ts";
+import { hostShareOf, hostsQuestion } from "./dashboard/host-share.ts";
 import { isLive, Live } from "./dashboard/live.ts";
 import { recorderRoutes } from "./dashboard/recorder-routes.ts";
 import { dashboardRoutes } from "./dashboard/routes.ts";
@@ -299,7 +300,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     app.route(
       "/",
       viewRoutes({
-        ...{ store, mesh, hub, edges, issuer, secrets, vault, reports, clock, changes },
+        ...{ store, mesh, hub, traffic, others, issuer, secrets, vault, reports, clock, changes },
         sessions: operators,
         members: () => gossip?.members ?? [],
         restless: (host) => addresses?.restless(host),
@@ -322,7 +323,12 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         isReady: () => presence.isReady,
       }),
     );
+    const sessionFacts = {
+      ...{ hub, reports, members: () => gossip?.members ?? [] },
+      restless: (host: string) => addresses?.restless(host),
+    };
     const topics = {
+      hosts: topic(hostsQuestion, ({ only }) => hostShareOf(sessionFacts, only)),
       traffic: topic(windowShape, (window) => trafficShareOf(edges, hub.connectedHosts, window)),
       minute: topic(minuteQuestion, ({ minute }) => traffic.minute(minute)),
     };

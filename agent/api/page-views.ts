@@ -16,7 +16,7 @@ export interface HostRow {
   readonly labels: { readonly [name: string]: string };
   /** `NAMESPACE/NAME` */
   readonly workloads: readonly string[];
-  /** `elsewhere`: at another config server. `unseen`: not connected since this server started. */
+  /** `elsewhere`: at a config server that did not answer. `unseen`: not connected since this server started. */
   readonly session: "connected" | "elsewhere" | "away" | "unseen";
   /** Start of the session, or of the absence. */
   readonly sinceMs?: number | undefined;
@@ -24,10 +24,10 @@ export interface HostRow {
   /** The version of the configuration that the agent acknowledged. */
   readonly configVersion?: number | undefined;
   readonly certificate?: Expiry | undefined;
-  /** Absent: the host is not connected here, or `noReport` gives the reason. */
+  /** Absent: the host is not connected, or `noReport` gives the reason. */
   readonly report?: Omit<HostReport, "problems" | "certificates"> | undefined;
   readonly noReport?: string | undefined;
-  /** Requests and connections a second over the last minute. Absent: the host is not connected here. */
+  /** Requests and connections a second over the last minute. Absent: the host is not connected. */
   readonly calls?: { readonly inbound: number; readonly outbound: number } | undefined;
   /** `idle`: this server has no report of the host, and knows of no problem. */
   readonly health: "ok" | "degraded" | "failing" | "idle";
@@ -40,6 +40,8 @@ export interface HostsPage {
   readonly nowMs: number;
   readonly version: number;
   readonly hosts: readonly HostRow[];
+  /** A sentence for each other config server whose data is missing. */
+  readonly missing: readonly string[];
 }
 
 /** GET host?name= */
@@ -51,6 +53,8 @@ export interface HostPage {
   readonly group?: string | undefined;
   readonly serviceAccounts: readonly string[];
   readonly certificates: readonly CertificateRow[];
+  /** A sentence for each other config server whose data is missing. */
+  readonly missing: readonly string[];
 }
 
 export interface Expiry {

@@ -2,7 +2,7 @@
 // them a minute after the last request.
 import type { HostReport } from "../../agent/api/host-report.ts";
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
-import type { Result } from "../../agent/base/result.ts";
+import { err, type Result } from "../../agent/base/result.ts";
 
 /** The server asks no agent more often. */
 export const REPORT_FRESH_MS = 10_000;
@@ -36,8 +36,8 @@ export class AgentReports {
     this.#deps = deps;
   }
 
-  /** The reports of all connected hosts by name, or that of one host. */
-  async read(only?: string): Promise<ReadonlyMap<string, Reported>> {
+  /** The reports of all connected hosts by name, or that of one host. `withinMs`: do not wait longer for an agent. */
+  async read(only?: string, withinMs?: number): Promise<ReadonlyMap<string, Reported>> {
     const { hub, clock, timers } = this.#deps;
     const nowMs = clock.nowMs();
     this.#forget?.cancel();
@@ -45,12 +45,16 @@ export class AgentReports {
     for (const [session, { atMs }] of this.#asked)
       if (nowMs - atMs >= REPORT_FRESH_MS) this.#asked.delete(session);
     const sessions = [...hub.seated].filter(({ host }) => host === (only ?? host));
+    const late = Promise.withResolvers<Reported>();
+    const timer = withinMs === undefined ? undefined : timers.after(withinMs, () => late.resolve(err("its agent has not answered yet")));
     const answers = sessions.map(async (session) => {
       const asked = this.#asked.get(session) ?? { atMs: nowMs, answer: session.report() };
       this.#asked.set(session, asked);
-      return [session.host, await asked.answer] as const;
+      return [session.host, await Promise.race([asked.answer, late.promise])] as const;
     });
-    return new Map(await Promise.all(answers));
+    const reports = new Map(await Promise.all(answers));
+    timer?.cancel();
+    return reports;
   }
 
   close(): void {

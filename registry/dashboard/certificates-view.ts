@@ -10,6 +10,8 @@ import type { CredentialRoutesDeps } from "../http/credentials.ts";
 import type { Hub } from "../push/hub.ts";
 import type { HostRecord, MeshState } from "../store/store.ts";
 import type { AgentReports, Reported } from "./agent-reports.ts";
+import { meshReports } from "./host-share.ts";
+import type { OtherServers } from "../push/other-servers.ts";
 
 /** Renewal is due after 50 to 60 % of a lifetime. A certificate with less than this share left has missed it. */
 const OVERDUE_SHARE = 0.3;
@@ -22,6 +24,7 @@ export interface CertificatesDeps extends Pick<CredentialRoutesDeps, "store" | "
   readonly hub: Hub;
   readonly issuer: Issuer;
   readonly reports: AgentReports;
+  readonly others: OtherServers;
   readonly clock: Clock;
   /** The certificate that this server presents now. */
   serverCertificate(): { readonly name: string; readonly notAfterMs: number };
@@ -41,18 +44,19 @@ const leafExpiry = (notAfterMs: number, { issuer, clock }: CertificatesDeps): Ex
   expiryOf(notAfterMs, clock.wallMs(), "overdue", issuer.leafLifetimeMs * OVERDUE_SHARE);
 
 export async function certificatesPage(deps: CertificatesDeps): Promise<CertificatesPage> {
-  const [reports, state] = [await deps.reports.read(), await deps.store.state()];
+  const [{ reports, missing }, state] = [await meshReports(deps), await deps.store.state()];
   const byExpiry = (a: Expiry, b: Expiry): number => a.notAfterMs - b.notAfterMs;
   const leaves = state.hosts
     .flatMap((host) => certificatesOfHost(host, reports.get(host.name), deps))
     .sort(byExpiry);
   const silent = state.hosts.filter(({ name }) => reports.get(name)?.ok !== true).length;
   const gaps = [
+    ...missing,
     silent > 0 &&
       `No report from ${silent} of ${state.hosts.length} hosts: their workloads' certificates are not listed.`,
     leaves.length > LEAVES_MAX &&
       `${leaves.length - LEAVES_MAX} certificates of hosts and workloads expire later and are not listed.`,
-    deps.hub.hasPeers && "Each of the other config servers lists its own certificates and hosts.",
+    deps.hub.hasPeers && "Each of the other config servers lists its own server and intermediate certificates.",
     "Certificates that a gateway reads from files on its host are not listed.",
   ];
   const all = [...ownRows(deps), ...gatewayRows(state, deps), ...leaves.slice(0, LEAVES_MAX)];

@@ -1,64 +1,77 @@
 // Hosts for the dashboard: the facts of `meshctl status` and `meshctl host list`, each agent's own report, and its traffic.
-import { EDGE_REPORT_INTERVAL_MS } from "../../agent/api/edges.ts";
 import type { HostReport } from "../../agent/api/host-report.ts";
 import type { HostStatus } from "../../agent/api/operator-api.ts";
 import type { CertificateRow, HostPage, HostRow, HostsPage } from "../../agent/api/page-views.ts";
 import { workloadsByHost } from "../http/hosts.ts";
 import { hostStatuses, type OperatorRoutesDeps } from "../http/operators.ts";
-import { FIELD, FIELDS, MINUTE_MS, windowBefore } from "../push/edge-record.ts";
+import { FIELD, FIELDS, MINUTE_MS, type SummedEdge, type Window } from "../push/edge-record.ts";
 import { withoutUrlSecrets } from "../push/hidden-values.ts";
 import type { HostRecord, MeshState } from "../store/store.ts";
 import type { Reported } from "./agent-reports.ts";
 import { type CertificatesDeps, certificatesOfHost } from "./certificates-view.ts";
+import { type MeshReports, meshReports, type SharedStatus } from "./host-share.ts";
 
 /** The list has only a host's worst problem, cut to this length. */
 const LISTED_CHARS_MAX = 200;
 
 export interface HostsDeps
   extends CertificatesDeps,
-    Pick<OperatorRoutesDeps, "edges" | "members" | "restless"> {
+    Pick<OperatorRoutesDeps, "traffic" | "members" | "restless"> {
   /** Hosts with a session at another server. It may reject. */
   seenByOthers(): Promise<Iterable<string>>;
 }
 
 export async function hostsPage(deps: HostsDeps): Promise<HostsPage> {
-  const [reports, state] = [await deps.reports.read(), await deps.store.state()];
-  const hosts = (await rowsOf(state, state.hosts, reports, deps)).map((row) => ({
+  const [heard, state] = [await heardOf(deps), await deps.store.state()];
+  const hosts = (await rowsOf(state, state.hosts, heard, deps)).map((row) => ({
     ...row,
     problems: row.problems.slice(0, 1).map((text) => text.slice(0, LISTED_CHARS_MAX)),
   }));
-  return { nowMs: deps.clock.wallMs(), version: state.version, hosts };
+  return { nowMs: deps.clock.wallMs(), version: state.version, hosts, missing: heard.missing };
 }
 
 /** Undefined: the mesh has no such host. */
 export async function hostPage(name: string, deps: HostsDeps): Promise<HostPage | undefined> {
-  const [reports, state] = [await deps.reports.read(name), await deps.store.state()];
+  const isMember = (await deps.store.state()).hosts.some((host) => host.name === name);
+  if (!isMember) return undefined;
+  const [heard, state] = [await heardOf(deps, name), await deps.store.state()];
   const record = state.hosts.find((host) => host.name === name);
-  const [host] = record ? await rowsOf(state, [record], reports, deps) : [];
+  const [host] = record ? await rowsOf(state, [record], heard, deps) : [];
   if (record === undefined || host === undefined) return undefined;
   const { joinedAtMs, serviceAccounts, group } = record;
   return {
     ...{ nowMs: deps.clock.wallMs(), version: state.version, host, joinedAtMs, serviceAccounts },
     group: group?.name,
-    certificates: certificatesOfHost(record, reports.get(name), deps),
+    certificates: certificatesOfHost(record, heard.reports.get(name), deps),
+    missing: heard.missing,
   };
+}
+
+type Heard = MeshReports & { readonly calls: ReadonlyMap<string, HostRow["calls"]> };
+
+async function heardOf(deps: HostsDeps, only?: string): Promise<Heard> {
+  const [reports, traffic] = await Promise.all([meshReports(deps, only), deps.traffic.lastMinute()]);
+  const missing = [...new Set([...reports.missing, ...traffic.missing])];
+  return { ...reports, missing, calls: callsByHost(traffic.records, traffic.window) };
 }
 
 async function rowsOf(
   state: MeshState,
   hosts: readonly HostRecord[],
-  reports: ReadonlyMap<string, Reported>,
+  { reports, remote, calls }: Heard,
   deps: HostsDeps,
 ): Promise<HostRow[]> {
   // While Consul is away, those hosts count as not connected.
   const elsewhere = new Set(deps.hub.hasPeers ? await deps.seenByOthers().catch(() => []) : []);
   const statuses = hostStatuses({ epoch: state.epoch, hosts }, deps);
   const since = new Map(deps.hub.statuses().map((one) => [one.host, one.since]));
-  const [workloads, calls] = [workloadsByHost(state), callsByHost(deps)];
+  const workloads = workloadsByHost(state);
   return hosts.map((record, i): HostRow => {
     const { name, addresses, labels = {} } = record;
     const known = { name, addresses, labels, workloads: workloads.get(name) ?? [] };
-    const status = statuses[i] as HostStatus;
+    const own = statuses[i] as HostStatus;
+    const shared = own.isConnected ? undefined : remote.get(name);
+    const status = shared === undefined ? own : statusElsewhere(own, shared.status);
     const { isConnected, agentVersion, ackedVersion: configVersion } = status;
     if (!isConnected && elsewhere.has(name))
       return { ...known, session: "elsewhere", health: "idle", problems: [] };
@@ -66,12 +79,25 @@ async function rowsOf(
     const certificates = certificatesOfHost(record, reported, deps);
     const absence = since.has(name) ? "away" : "unseen";
     return {
-      ...{ ...known, agentVersion, configVersion, sinceMs: since.get(name) },
+      ...{ ...known, agentVersion, configVersion, sinceMs: shared?.sinceMs ?? since.get(name) },
       session: isConnected ? "connected" : absence,
       calls: isConnected ? (calls.get(name) ?? { inbound: 0, outbound: 0 }) : undefined,
       ...judged(status, reported, certificates, state.version),
     };
   });
+}
+
+/** The session's facts come from the other server. This server may still remember an earlier session, whose facts are dropped. */
+function statusElsewhere(
+  { nack: _, ...own }: HostStatus,
+  { agentVersion, ackedVersion, nack, copies, restless }: SharedStatus,
+): HostStatus {
+  return {
+    ...{ ...own, isConnected: true, agentVersion, ackedVersion },
+    ...(nack && { nack }),
+    ...(copies && { copies }),
+    ...(restless && { restless }),
+  };
 }
 
 function judged(
@@ -131,11 +157,10 @@ function warningsOf(status: HostStatus, report: HostReport | undefined, version:
   ];
 }
 
-function callsByHost({ edges, clock }: HostsDeps): ReadonlyMap<string, HostRow["calls"]> {
-  const window = windowBefore(clock.wallMs(), MINUTE_MS, EDGE_REPORT_INTERVAL_MS);
+function callsByHost(records: readonly SummedEdge[], window: Window): Heard["calls"] {
   const calls = new Map<string, { inbound: number; outbound: number }>();
   const sum = new Float64Array(FIELDS);
-  for (const record of edges.records) {
+  for (const record of records) {
     record.sum(sum.fill(0), window);
     const own = calls.get(record.host) ?? { inbound: 0, outbound: 0 };
     const count = (sum[FIELD.requests] ?? 0) + (sum[FIELD.opened] ?? 0);

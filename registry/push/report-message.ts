@@ -11,10 +11,7 @@ const amount = z.number().min(0).max(1e15);
 const word = z.string().max(64);
 const text = z.string().max(REPORT_TEXT_CHARS_MAX);
 
-export const reportReply = z.strictObject({
-  type: z.literal("report"),
-  turn: z.int().nonnegative(),
-  answer: z
+export const hostReport = z
     .object({
       uptimeSeconds: amount,
       loadAverage: amount,
@@ -27,7 +24,12 @@ export const reportReply = z.strictObject({
       certificates: z
         .array(z.object({ identity: z.string().max(1_024), notAfterMs: amount }))
         .max(REPORT_CERTIFICATES_MAX),
-    })
+    });
+
+export const reportReply = z.strictObject({
+  type: z.literal("report"),
+  turn: z.int().nonnegative(),
+  answer: hostReport
     .optional(),
   error: text.optional(),
 });

@@ -74,7 +74,7 @@ function certificateCell({ certificate }: HostRow, nowMs: number): Child {
 }
 
 function hostList(): Source<HostsPage> {
-  let page: HostsPage = { nowMs: 0, version: 0, hosts: [] };
+  let page: HostsPage = { nowMs: 0, version: 0, hosts: [], missing: [] };
   const table = new Table<HostRow>({
     caption: "Hosts",
     columns: [
@@ -152,7 +152,7 @@ function hostList(): Source<HostsPage> {
       summary.replaceChildren(
         ...states.map(([text, all]) => badge(`${all.length} ${text}`, all[0]?.health ?? "")),
       );
-      return [summary, table.show(hosts)];
+      return [summary, remarks(data.missing), table.show(hosts)];
     },
   };
 }
@@ -162,7 +162,7 @@ function sessionText({ session, sinceMs = 0 }: HostRow, nowMs: number): string {
     connected: `connected ${agoText(sinceMs, nowMs)}`,
     away: `last seen ${agoText(sinceMs, nowMs)}`,
     unseen: "not seen since this server started",
-    elsewhere: "at another config server, whose dashboard has its figures",
+    elsewhere: "at another config server, which did not report it",
   }[session];
 }
 
@@ -180,7 +180,7 @@ function hostDetail(): Source<HostPage> {
       return [
         h("h2", { class: "titled" }, host.name, badge(stateText(host), host.health)),
         remarks(host.problems, host.health),
-        remarks([host.noReport && `No report: ${host.noReport}`]),
+        remarks([host.noReport && `No report: ${host.noReport}`, ...page.missing]),
         facts({
           Session: sessionText(host, nowMs),
           "Agent version": host.agentVersion ?? UNKNOWN,
