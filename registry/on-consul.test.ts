@@ -4,6 +4,7 @@ import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } f
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { AuditPage } from "../agent/api/audit.ts";
+import { EDGES_FORMAT, type GraphView, UNKNOWN } from "../agent/api/edges.ts";
 import { parseJoinToken } from "../agent/api/join-token.ts";
 import type { FinishResponse, StartResponse } from "../agent/api/oidc.ts";
 import type {
@@ -24,6 +25,7 @@ import { ask, type Credentials, TestAgent } from "../test/support/config-server-
 import { TestConsul } from "../test/support/consul.ts";
 import { eventually } from "../test/support/hosts.ts";
 import { browse, CLIENT, startLoginIssuer } from "../test/support/login-issuer.ts";
+import { sample } from "../test/support/reporting-mesh.ts";
 import { publishToConsul } from "./catalog/consul.ts";
 import { ConsulClient } from "./consul/client.ts";
 import { type Registry, startRegistry } from "./registry.ts";
@@ -138,6 +140,30 @@ test("a host joins at one server with another's token, and both push the same ve
   const listed = await operate<ListResponse>(second, "GET", "/v1/resources");
   expect(listed.body.resources.map((r) => r.metadata.name)).toEqual(["reviews"]);
   for (const agent of agents) agent.socket.close();
+});
+
+test("a server shows the traffic of the other's agent, and a host's certificate gets no share", async () => {
+  const credentials = await joined(first, first, "vm-teller");
+  const agent = await connected(first, "vm-teller", credentials);
+  const identity = hostIdentity(TRUST_DOMAIN, "vm-teller");
+  const source = { workload: UNKNOWN, namespace: UNKNOWN, identity };
+  const edges = [sample(UNKNOWN, UNKNOWN, { source, service: UNKNOWN })];
+  agent.say({ type: "edges", format: EDGES_FORMAT, overMs: 60_000, edges, omitted: 0 });
+  const graph = await eventually(
+    "the edge at the other server",
+    async () => {
+      const { body } = await operate<GraphView>(second, "GET", "/v1/graph");
+      return body.edges.length > 0 ? body : undefined;
+    },
+    30_000,
+  );
+  expect([graph.edges[0]?.source, graph.notes.missing]).toEqual(["host/vm-teller", undefined]);
+  const paths = first.routes.flatMap((route) => /^POST (\/servers\/.*)/.exec(route)?.[1] ?? []);
+  expect(paths).toContain("/servers/traffic");
+  for (const path of paths)
+    for (const as of [{ host: credentials }, { operator: operatorToken }])
+      expect((await ask(first, "POST", path, {}, as)).status).toBe(403);
+  agent.socket.close();
 });
 
 test("a login by OpenID Connect begins at one server and ends at another, and both know the session and its end", async () => {

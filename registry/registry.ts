@@ -28,7 +28,7 @@ import { AgentReports } from "./dashboard/agent-reports.ts";
 import { ChangeIndex } from "./dashboard/change-index.ts";
 import { hostShareOf, hostsQuestion } from "./dashboard/host-share.ts";
 import { isLive, Live } from "./dashboard/live.ts";
-import { recorderRoutes } from "./dashboard/recorder-routes.ts";
+import { recorderRoutes, recorderTopics } from "./dashboard/recorder-routes.ts";
 import { dashboardRoutes } from "./dashboard/routes.ts";
 import { OperatorSessions } from "./dashboard/sessions.ts";
 import { viewRoutes } from "./dashboard/view-routes.ts";
@@ -57,6 +57,7 @@ import { NO_FACTS } from "./push/mesh-facts.ts";
 import { MeshTraffic } from "./push/mesh-traffic.ts";
 import { OtherServers } from "./push/other-servers.ts";
 import { Recordings } from "./push/recordings.ts";
+import { Refusals } from "./push/refusals.ts";
 import { RolloutKeeper } from "./push/rollout-keeper.ts";
 import { readSeries, writeSeries } from "./push/series-file.ts";
 import { ServerPresence } from "./push/server-presence.ts";
@@ -311,10 +312,18 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         }),
       }),
     );
-    app.route(
-      "/dashboard",
-      recorderRoutes({ hub, mesh, recordings, limits, clock, sessions: operators }),
-    );
+    const refusals = new Refusals(hub, clock);
+    const recorder = {
+      hub,
+      mesh,
+      recordings,
+      refusals,
+      others,
+      limits,
+      clock,
+      sessions: operators,
+    };
+    app.route("/dashboard", recorderRoutes(recorder));
     app.route(
       "/",
       metricsRoutes({
@@ -328,6 +337,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       restless: (host: string) => addresses?.restless(host),
     };
     const topics = {
+      ...recorderTopics(recorder),
       hosts: topic(hostsQuestion, ({ only }) => hostShareOf(sessionFacts, only)),
       traffic: topic(windowShape, (window) => trafficShareOf(edges, hub.connectedHosts, window)),
       minute: topic(minuteQuestion, ({ minute }) => traffic.minute(minute)),

@@ -88,6 +88,8 @@ export interface RecordingsPage {
   readonly recordings: readonly RecordingSummary[];
   /** All places hold ongoing recordings, so some red edge has none. */
   readonly isFull: boolean;
+  /** A sentence for each other config server whose data is missing. */
+  readonly missing: readonly string[];
 }
 
 export interface ShownCall extends Omit<FailedCall, "agoMs" | "decision"> {
@@ -114,6 +116,8 @@ export interface RecordingPage extends RecordingSummary {
   readonly calls: readonly ShownCall[];
   /** With these roles the operator would see more calls. */
   readonly missingRoles: readonly string[];
+  /** A sentence for each other config server whose data is missing. */
+  readonly missing: readonly string[];
   readonly gaps: readonly HostGap[];
 }
 
@@ -152,6 +156,8 @@ export interface RefusalsPage {
   readonly isCut: boolean;
   readonly hosts: number;
   readonly hostsAnswered: number;
+  /** A sentence for each other config server whose data is missing. */
+  readonly missing: readonly string[];
   /** The first few. */
   readonly gaps: readonly HostGap[];
 }

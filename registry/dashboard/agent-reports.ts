@@ -46,7 +46,10 @@ export class AgentReports {
       if (nowMs - atMs >= REPORT_FRESH_MS) this.#asked.delete(session);
     const sessions = [...hub.seated].filter(({ host }) => host === (only ?? host));
     const late = Promise.withResolvers<Reported>();
-    const timer = withinMs === undefined ? undefined : timers.after(withinMs, () => late.resolve(err("its agent has not answered yet")));
+    const timer =
+      withinMs === undefined
+        ? undefined
+        : timers.after(withinMs, () => late.resolve(err("its agent has not answered yet")));
     const answers = sessions.map(async (session) => {
       const asked = this.#asked.get(session) ?? { atMs: nowMs, answer: session.report() };
       this.#asked.set(session, asked);

@@ -8,10 +8,10 @@ import type { Clock } from "../../agent/base/clock.ts";
 import { type Issuer, isGranted } from "../ca/issuer.ts";
 import type { CredentialRoutesDeps } from "../http/credentials.ts";
 import type { Hub } from "../push/hub.ts";
+import type { OtherServers } from "../push/other-servers.ts";
 import type { HostRecord, MeshState } from "../store/store.ts";
 import type { AgentReports, Reported } from "./agent-reports.ts";
 import { meshReports } from "./host-share.ts";
-import type { OtherServers } from "../push/other-servers.ts";
 
 /** Renewal is due after 50 to 60 % of a lifetime. A certificate with less than this share left has missed it. */
 const OVERDUE_SHARE = 0.3;
@@ -56,7 +56,8 @@ export async function certificatesPage(deps: CertificatesDeps): Promise<Certific
       `No report from ${silent} of ${state.hosts.length} hosts: their workloads' certificates are not listed.`,
     leaves.length > LEAVES_MAX &&
       `${leaves.length - LEAVES_MAX} certificates of hosts and workloads expire later and are not listed.`,
-    deps.hub.hasPeers && "Each of the other config servers lists its own server and intermediate certificates.",
+    deps.hub.hasPeers &&
+      "Each of the other config servers lists its own server and intermediate certificates.",
     "Certificates that a gateway reads from files on its host are not listed.",
   ];
   const all = [...ownRows(deps), ...gatewayRows(state, deps), ...leaves.slice(0, LEAVES_MAX)];

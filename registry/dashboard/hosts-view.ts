@@ -50,7 +50,10 @@ export async function hostPage(name: string, deps: HostsDeps): Promise<HostPage 
 type Heard = MeshReports & { readonly calls: ReadonlyMap<string, HostRow["calls"]> };
 
 async function heardOf(deps: HostsDeps, only?: string): Promise<Heard> {
-  const [reports, traffic] = await Promise.all([meshReports(deps, only), deps.traffic.lastMinute()]);
+  const [reports, traffic] = await Promise.all([
+    meshReports(deps, only),
+    deps.traffic.lastMinute(),
+  ]);
   const missing = [...new Set([...reports.missing, ...traffic.missing])];
   return { ...reports, missing, calls: callsByHost(traffic.records, traffic.window) };
 }

@@ -3,6 +3,7 @@
 import { type Context, Hono } from "hono";
 import { getCookie } from "hono/cookie";
 import { createMiddleware } from "hono/factory";
+import * as z from "zod";
 import {
   type RecordingPage,
   type RecordingsPage,
@@ -17,13 +18,25 @@ import { err, ok, type Result } from "../../agent/base/result.ts";
 import { refuse, tooSoon } from "../http/answers.ts";
 import type { Limits } from "../http/limits.ts";
 import type { Bindings } from "../http/peer.ts";
+import { topic } from "../http/shares.ts";
 import { compiledOn, findDecision } from "../push/find-decision.ts";
 import type { Hub } from "../push/hub.ts";
 import type { Mesh } from "../push/mesh.ts";
+import type { OtherServers } from "../push/other-servers.ts";
 import { isOwnDecision } from "../push/recall.ts";
+import {
+  meshRecording,
+  meshRecordings,
+  meshRefusals,
+  recordingShareOf,
+  recordingsQuestion,
+  refusalElsewhere,
+  refusalQuestion,
+  roundShareOf,
+} from "../push/recorder-share.ts";
 import type { Recordings } from "../push/recordings.ts";
 import { namespaceOf, refusalPage, refusalRows } from "../push/refusal-view.ts";
-import { type Refusal, Refusals } from "../push/refusals.ts";
+import type { Refusal, Refusals } from "../push/refusals.ts";
 import { COOKIE } from "./guard.ts";
 import { recordingPage, summaryOf } from "./recording-view.ts";
 import type { OperatorSessions } from "./sessions.ts";
@@ -32,6 +45,8 @@ export interface RecorderDeps {
   readonly hub: Hub;
   readonly mesh: Pick<Mesh, "settings" | "changeAccess">;
   readonly recordings: Recordings;
+  readonly refusals: Refusals;
+  readonly others: OtherServers;
   readonly sessions: OperatorSessions;
   readonly limits: Limits;
   readonly clock: Clock;
@@ -43,39 +58,38 @@ type Env = { Bindings: Bindings; Variables: { operator: string; roles: readonly 
 const AUDITED = { burst: 1, regainMs: 3_600_000 };
 const AUDIT_LINE = "read recorded and refused calls on the page, for up to an hour";
 const NOT_KEPT =
-  "this server has no such recording: it records an edge from 5 % of failed or refused calls, and keeps that for a day or until it restarts";
+  "there is no such recording: a server records an edge from 5 % of failed or refused calls, and keeps that for a day or until it restarts";
 
 export function recorderRoutes(deps: RecorderDeps) {
-  const { hub, mesh, recordings, clock } = deps;
-  const refusals = new Refusals(hub, clock);
+  const { hub, mesh, refusals, others, clock } = deps;
   const audited = auditor(deps);
   const operator = onlySessions(deps);
   return new Hono<Env>()
-    .get("/recordings", operator, (c) => {
+    .get("/recordings", operator, async (c) => {
+      const { all, isFull, missing } = await meshRecordings(deps);
       const atMs = clock.wallMs();
-      const summaries = recordings.all.map((one) => summaryOf(one, atMs)).reverse();
-      const { isFull } = recordings;
-      return c.json({ atMs, recordings: summaries, isFull } satisfies RecordingsPage);
+      const summaries = all.map((one) => summaryOf(one, atMs)).reverse();
+      return c.json({ atMs, recordings: summaries, isFull, missing } satisfies RecordingsPage);
     })
     .get("/recording", operator, async (c) => {
       const { id, edge } = c.req.query();
-      const recording = recordings.all.findLast((one) => one.id === id || one.edge.id === edge);
+      const { recording, missing } = await meshRecording(deps, id, edge);
       const { latest } = hub;
       if (recording === undefined || latest === undefined)
-        return refuse(c, 404, "not_found", NOT_KEPT);
+        return refuse(c, 404, "not_found", [NOT_KEPT, ...missing].join(". "));
       const viewing = { roles: c.get("roles"), latest, mesh: mesh.settings, atMs: clock.wallMs() };
-      const page: RecordingPage = recordingPage(recording, viewing);
+      const page: RecordingPage = { ...recordingPage(recording, viewing), missing };
       return page.calls.length > 0 ? audited(c, page) : c.json(page);
     })
     .get("/refusals", operator, async (c) => {
-      const { refusals: all, ...coverage } = await refusals.read();
+      const { refusals: all, ...coverage } = await meshRefusals(refusals.read(), others, hub);
       const rows = refusalRows(all, c.get("roles"));
       const hosts = hub.latest?.facts.hostCount ?? 0;
       const page: RefusalsPage = { ...coverage, atMs: clock.wallMs(), rows, hosts };
       return rows.some(({ call }) => call) ? audited(c, page) : c.json(page);
     })
     .get("/refusal", operator, async (c) => {
-      const found = await findRefusal(deps, refusals, c.req.query("id") ?? "");
+      const found = await findAnywhere(deps, c.req.query("id") ?? "");
       if (!found.ok) return refuse(c, 404, "unknown_decision", found.error);
       const { host, record } = found.value;
       const namespace = namespaceOf(record);
@@ -86,6 +100,23 @@ export function recorderRoutes(deps: RecorderDeps) {
       const page: RefusalPage = refusalPage(found.value, workload, clock.wallMs());
       return audited(c, page);
     });
+}
+
+/** What other servers may ask. The answers hold only this server's own data. */
+export const recorderTopics = (deps: RecorderDeps) => ({
+  recordings: topic(recordingsQuestion, ({ edge }) => recordingShareOf(deps.recordings, edge)),
+  refusals: topic(z.strictObject({}), async () => roundShareOf(await deps.refusals.read())),
+  refusal: topic(refusalQuestion, async ({ id }) => {
+    const found = await findRefusal(deps, deps.refusals, id);
+    return found.ok ? [found.value] : [];
+  }),
+});
+
+async function findAnywhere(deps: RecorderDeps, id: string): Promise<Result<Refusal, string>> {
+  const own = await findRefusal(deps, deps.refusals, id);
+  if (own.ok) return own;
+  const { found, missing } = await refusalElsewhere(id, deps.others, deps.hub);
+  return found === undefined ? err([own.error, ...missing].join(". ")) : ok(found);
 }
 
 const onlySessions = ({ sessions, limits }: RecorderDeps) =>

@@ -35,7 +35,10 @@ function nameOf({ kind, name, namespace }: Recording["edge"]["source"]): string 
   return kind === "outside" || namespace === "" ? name : `${name}.${namespace}`;
 }
 
-export function recordingPage(recording: Recording, viewing: Viewing): RecordingPage {
+export function recordingPage(
+  recording: Recording,
+  viewing: Viewing,
+): Omit<RecordingPage, "missing"> {
   const { witnesses } = recording;
   const config = viewing.latest.facts.resources.find(({ kind }) => kind === "MeshConfig");
   const template = config?.metadata.annotations?.[TRACE_URL];
@@ -52,7 +55,10 @@ export function recordingPage(recording: Recording, viewing: Viewing): Recording
   return {
     ...summaryOf(recording, viewing.atMs),
     atMs: viewing.atMs,
-    calls: onceEach(calls)
+    // A host that moved gave its calls to two servers.
+    calls: onceEach([
+      ...new Map(calls.map((call) => [`${call.reporter} ${call.id}`, call])).values(),
+    ])
       .map((call) => ({ ...call, traceUrl: traceUrlOf(template, call.traceId) }))
       .sort((a, b) => b.atMs - a.atMs),
     missingRoles: [...new Set(closed.map((one) => tapperOf(ownNamespaceOf(one))))],

@@ -81,9 +81,13 @@ export class OtherServers {
     return this.#deps.servers().length === 0;
   }
 
-  /** Asks all other servers. Never rejects. */
-  ask<T>(question: Question<T>): Promise<Shares<T>> {
-    return this.#shared(question, this.#deps.servers());
+  /** Asks all other servers, or those with one of the URLs `only`. Never rejects. */
+  ask<T>(question: Question<T>, only?: readonly string[]): Promise<Shares<T>> {
+    const isAsked = (url: string): boolean => only?.includes(url) ?? true;
+    return this.#shared(
+      question,
+      this.#deps.servers().filter((urls) => urls.some(isAsked)),
+    );
   }
 
   /** Asks the server whose URLs sort first. Undefined: that is this server, or it gave no answer. */
@@ -101,7 +105,7 @@ export class OtherServers {
   #shared<T>(question: Question<T>, servers: ServerList["servers"]): Promise<Shares<T>> {
     if (servers.length === 0)
       return Promise.resolve({ shares: [], missing: this.#ended(question, [], []) });
-    const key = JSON.stringify([question.topic, question.body]);
+    const key = JSON.stringify([question.topic, question.body, servers]);
     const known = this.#asked.get(key);
     if (known !== undefined) return known as Promise<Shares<T>>;
     if (this.#asked.size >= QUESTIONS_MAX) {

@@ -22,7 +22,7 @@ export const inert = (text: string): string => text.replace(/[\p{Cc}\p{Cf}]/gu, 
 const text = z.string().max(RECORDED_CHARS_MAX).transform(inert);
 const count = z.int().nonnegative();
 
-const failedCall = z.strictObject({
+export const failedCall = z.strictObject({
   id: text,
   agoMs: count,
   protocol: z.enum(["http", "tcp", "udp"]),

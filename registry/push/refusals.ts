@@ -16,7 +16,7 @@ export const REFUSALS_PER_KIND_MAX = 5;
 /** A round is reused for this long, and for longer in a large mesh. */
 const FRESH_MS = 2_000;
 const FRESH_MS_PER_HOST = 20;
-const GAPS_MAX = 5;
+export const GAPS_MAX = 5;
 
 export interface Refusal {
   readonly host: string;
@@ -74,30 +74,39 @@ export class Refusals {
         record: { ...record, lastAtMs: Math.max(0, Math.min(record.lastAtMs, wallMs)) },
       })),
     );
-    const kinds = [...Map.groupBy(interleave(byHost), kindOf).values()].map((kind) =>
-      [...Map.groupBy(kind, callOf).values()].flatMap(summed).sort(byNewest),
-    );
-    const shares = kinds.map((kind) => kind.slice(0, REFUSALS_PER_KIND_MAX));
-    this.last = interleave(shares).slice(0, REFUSALS_MAX).sort(byNewest);
+    const { refusals, isCut } = mergedRound(byHost);
+    this.last = refusals;
     const gaps = answers.flatMap(({ host, answer }) =>
       answer.ok ? [] : [{ host, error: answer.error }],
     );
     return {
       refusals: this.last,
-      isCut:
-        this.last.length < kinds.flat().length ||
-        byHost.some(({ length }) => length >= recall.linesMax),
+      isCut: isCut || byHost.some(({ length }) => length >= recall.linesMax),
       hostsAnswered: hosts.length - gaps.length,
       gaps: gaps.slice(0, GAPS_MAX),
     };
   }
 }
 
+/** Sums equal refusals, and gives each host and each kind a fair share of the list. */
+export function mergedRound(
+  byHost: readonly (readonly Refusal[])[],
+): Pick<Round, "refusals" | "isCut"> {
+  const kinds = [...Map.groupBy(interleave(byHost), kindOf).values()].map((kind) =>
+    [...Map.groupBy(kind, callOf).values()].flatMap(summed).sort(byNewest),
+  );
+  const shares = kinds.map((kind) => kind.slice(0, REFUSALS_PER_KIND_MAX));
+  const refusals = interleave(shares).slice(0, REFUSALS_MAX).sort(byNewest);
+  return { refusals, isCut: refusals.length < kinds.flat().length };
+}
+
 const byNewest = (a: Refusal, b: Refusal): number => b.record.lastAtMs - a.record.lastAtMs;
 
 /** The newest one, with the count of all. */
 export function summed(equal: readonly Refusal[]): Refusal[] {
-  const times = equal.reduce((sum, { record }) => sum + record.times, 0);
+  const sum = equal.reduce((before, { record }) => before + record.times, 0);
+  // Another server rejects an answer with an unsafe integer.
+  const times = Math.min(sum, Number.MAX_SAFE_INTEGER);
   return equal
     .toSorted(byNewest)
     .slice(0, 1)

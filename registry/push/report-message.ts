@@ -11,25 +11,23 @@ const amount = z.number().min(0).max(1e15);
 const word = z.string().max(64);
 const text = z.string().max(REPORT_TEXT_CHARS_MAX);
 
-export const hostReport = z
-    .object({
-      uptimeSeconds: amount,
-      loadAverage: amount,
-      cores: amount,
-      residentBytes: amount,
-      openConnections: amount,
-      threads: amount,
-      redirect: z.object({ backend: word, mode: word, isApplied: z.boolean() }),
-      problems: z.array(text).max(REPORT_PROBLEMS_MAX),
-      certificates: z
-        .array(z.object({ identity: z.string().max(1_024), notAfterMs: amount }))
-        .max(REPORT_CERTIFICATES_MAX),
-    });
+export const hostReport = z.object({
+  uptimeSeconds: amount,
+  loadAverage: amount,
+  cores: amount,
+  residentBytes: amount,
+  openConnections: amount,
+  threads: amount,
+  redirect: z.object({ backend: word, mode: word, isApplied: z.boolean() }),
+  problems: z.array(text).max(REPORT_PROBLEMS_MAX),
+  certificates: z
+    .array(z.object({ identity: z.string().max(1_024), notAfterMs: amount }))
+    .max(REPORT_CERTIFICATES_MAX),
+});
 
 export const reportReply = z.strictObject({
   type: z.literal("report"),
   turn: z.int().nonnegative(),
-  answer: hostReport
-    .optional(),
+  answer: hostReport.optional(),
   error: text.optional(),
 });

@@ -7,6 +7,12 @@ import type {
   ChangesPage,
   HostsPage,
 } from "../../agent/api/page-views.ts";
+import type {
+  RecordingPage,
+  RecordingsPage,
+  RefusalPage,
+  RefusalsPage,
+} from "../../agent/api/recordings.ts";
 import { fullTierTest } from "../support/full-tier.ts";
 import { ADDRESS, canRun, eventually } from "../support/hosts.ts";
 import { Mesh } from "./mesh.ts";
@@ -59,10 +65,40 @@ test("real agents report their redirect, load and certificates to their own serv
   expect(
     ofWorkloads.map(({ host, name, state }) => `${host} ${name.split("/").at(-1)} ${state}`).sort(),
   ).toEqual(["a client valid", "b backend valid"]);
+});
+
+test("a server without agents shows the other server's hosts, traffic, recordings and refusals", async () => {
   const second = await viewsAt(SECOND_PORT);
-  await eventually("the second server sees the hosts elsewhere", async () =>
-    (await second<HostsPage>("hosts")).hosts.every(({ session }) => session === "elsewhere"),
+  await eventually(
+    "the hosts' reports",
+    async () => {
+      const { hosts, missing } = await second<HostsPage>("hosts");
+      return missing.length === 0 && hosts.every(({ report }) => report?.redirect.isApplied);
+    },
+    30_000,
   );
+  await mesh.apply(`
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: closed-path }
+spec: { action: DENY, rules: [{ to: [{ operation: { paths: [/closed] } }] }] }`);
+  const recording = await eventually(
+    "the recording",
+    async () => {
+      await mesh.hosts.run("a", ["curl", "-s", "http://web/closed"], { uid: UID.client });
+      const [first] = (await second<RecordingsPage>("../recordings")).recordings;
+      const page = first && (await second<RecordingPage>(`../recording?id=${first.id}`));
+      return page?.calls.some(({ path }) => path === "/closed") && page;
+    },
+    60_000,
+  );
+  expect(recording).toMatchObject({ missing: [], destination: "web.default" });
+  const { rows, hostsAnswered } = await second<RefusalsPage>("../refusals");
+  expect([rows[0]?.call?.path, hostsAnswered]).toEqual(["/closed", 2]);
+  const refusal = await second<RefusalPage>(`../refusal?id=${rows[0]?.call?.id}`);
+  expect(refusal.call).toMatchObject({ host: "b", path: "/closed" });
+  const { hosts } = await second<HostsPage>("hosts");
+  expect(hosts[0]?.calls?.outbound).toBeGreaterThan(0);
 });
 
 test("the command that one server shows undoes a change through the other, and calls pass again", async () => {

@@ -24,7 +24,11 @@ export const RECORDINGS: ViewKind = {
     const show = (page: RecordingsPage | RecordingPage): Child[] =>
       "calls" in page
         ? [head(headOf(page)), page.calls.length > 0 ? calls.show(page.calls) : undefined]
-        : [page.isFull ? note(FULL) : undefined, list.show(page.recordings)];
+        : [
+            page.isFull ? note(FULL) : undefined,
+            ...page.missing.map((text) => note(text)),
+            list.show(page.recordings),
+          ];
     return loadedView({ url, everyMs: ASK_AGAIN_MS, show }, closed);
   },
 };
@@ -54,7 +58,7 @@ const stateOf = ({ isOngoing, health }: RecordingSummary): HTMLElement =>
 const listTable = () =>
   new Table<RecordingSummary>({
     caption: "Recordings",
-    empty: "No edge was red in the last day, or since this server started.",
+    empty: "No edge was red in the last day, or since the server started.",
     keyOf: ({ id }) => id,
     textOf: (one) => `${edgeText(one)} ${one.problem}`,
     healthOf: ({ health }) => health,
@@ -88,6 +92,7 @@ function headOf(page: RecordingPage): HTMLElement {
       Protocol: protocol.toUpperCase(),
     }),
     ...gapNotes(gaps),
+    ...page.missing.map((text) => note(text)),
     missingRoles.length === 0
       ? undefined
       : note(`Some calls are hidden. They need the role ${missingRoles.join(" and ")}.`),
