@@ -72,9 +72,8 @@ async function rowsOf(
   return hosts.map((record, i): HostRow => {
     const { name, addresses, labels = {} } = record;
     const known = { name, addresses, labels, workloads: workloads.get(name) ?? [] };
-    const own = statuses[i] as HostStatus;
-    const shared = own.isConnected ? undefined : remote.get(name);
-    const status = shared === undefined ? own : statusElsewhere(own, shared.status);
+    const shared = remote.get(name);
+    const status = withShared(statuses[i] as HostStatus, shared?.status);
     const { isConnected, agentVersion, ackedVersion: configVersion } = status;
     if (!isConnected && elsewhere.has(name))
       return { ...known, session: "elsewhere", health: "idle", problems: [] };
@@ -91,10 +90,10 @@ async function rowsOf(
 }
 
 /** The session's facts come from the other server. This server may still remember an earlier session, whose facts are dropped. */
-function statusElsewhere(
-  { nack: _, ...own }: HostStatus,
-  { agentVersion, ackedVersion, nack, copies, restless }: SharedStatus,
-): HostStatus {
+function withShared(status: HostStatus, shared: SharedStatus | undefined): HostStatus {
+  if (shared === undefined) return status;
+  const { nack: _, ...own } = status;
+  const { agentVersion, ackedVersion, nack, copies, restless } = shared;
   return {
     ...{ ...own, isConnected: true, agentVersion, ackedVersion },
     ...(nack && { nack }),
