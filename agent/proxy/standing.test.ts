@@ -123,6 +123,68 @@ test("many who call at a time cost two looks at the server, and each hears of on
   expect(dials).toBe(2);
 });
 
+/** While `isLosing`, dials of the app get no answer. Counts these, and those of them that are still open. */
+function loseProbes(mesh: MeshFixture) {
+  const state = { isLosing: true, lost: 0, open: 0 };
+  const { network } = mesh.server;
+  const dial = network.dial.bind(network);
+  network.dial = (target, handler) => {
+    if (!state.isLosing) return dial(target, handler);
+    state.lost++;
+    state.open++;
+    return { reset: () => void state.open-- } as ReturnType<typeof dial>;
+  };
+  return state;
+}
+
+/** A caller whose agent has its connection to the app's agent already. */
+function callerOf(mesh: MeshFixture) {
+  listen(mesh);
+  const standings = new Standings(mesh.client.plane);
+  ask(mesh, standings);
+  const heard: Standing[] = [];
+  const call = (thenMs: number): void => {
+    standings.ask({ from: FROM, to: TO, isLocal: true }, (standing) => heard.push(standing));
+    mesh.clock.pass(thenMs);
+  };
+  return { standings, heard, call };
+}
+
+test("later callers do not wait behind probes that were lost, and their probe answers the earlier callers too", () => {
+  const mesh = meshOf();
+  const { heard, call } = callerOf(mesh);
+  const probes = loseProbes(mesh);
+  for (let i = 0; i < 4; i++) call(100);
+  expect(heard).toEqual([]);
+  probes.isLosing = false;
+  call(100);
+  expect(heard).toEqual(Array(5).fill("up"));
+  expect([probes.open, mesh.bugs]).toEqual([0, []]);
+});
+
+test("an app that accepts nothing gets one probe a call at most, two at a time, and counts as silent", () => {
+  const mesh = meshOf();
+  const { heard, call } = callerOf(mesh);
+  const probes = loseProbes(mesh);
+  call(1_000);
+  expect(probes.lost).toBe(1);
+  for (let i = 0; i < 20; i++) call(100);
+  expect(probes).toMatchObject({ lost: 21, open: 2 });
+  mesh.clock.pass(6_000);
+  expect(heard).toEqual(Array(21).fill("silent"));
+  expect([probes.lost, probes.open, mesh.bugs]).toEqual([21, 0, []]);
+});
+
+test("probes end with the connection that asked for them", () => {
+  const mesh = meshOf();
+  const { standings, call } = callerOf(mesh);
+  const probes = loseProbes(mesh);
+  for (let i = 0; i < 3; i++) call(100);
+  standings.close();
+  mesh.clock.pass(100);
+  expect([probes.open, mesh.bugs]).toEqual([0, []]);
+});
+
 test("every question is answered, also when a connection takes only one of them at a time", () => {
   const mesh = meshOf();
   listen(mesh);

@@ -13,14 +13,12 @@ import { destinedFor, endpointPlan } from "./destined.ts";
 import type { ClientView, MeshView } from "./mesh-view.ts";
 import { PeerQuestions } from "./peer-questions.ts";
 import type { Plane } from "./plane.ts";
-import { ANSWER_MS, probe } from "./probe.ts";
+import { ANSWER_MS, probe, ROUND_MS } from "./probe.ts";
 import type { Target } from "./upstream/http-upstream.ts";
 import { ALPN_HBONE, ALPN_STANDING } from "./upstream/mesh-alpn.ts";
 
 /** Endpoints that are asked at a time. */
 const ASKED_AT_ONCE = 3;
-/** Calls that arrive during a look at their server share the next look, unless this one takes longer. */
-const ROUND_MS = 50;
 
 /** One look at a server, and the calls that arrived since it began. */
 interface Round {
