@@ -11,6 +11,8 @@ import type { DialFrom } from "./socket.ts";
 
 /** The host's settings are read again after this time, when an app is dialled. */
 const KNOWN_FOR_MS = 1_000;
+/** The same while routes of the redirect are missing: the agent is restoring them, and dials must not fail for longer than that takes. */
+const MISSING_FOR_MS = 20;
 /** Addresses remembered as local or foreign. */
 const REMEMBERED_MAX = 4_096;
 /** Documentation addresses, which no host has (RFC 5737, RFC 3849). */
@@ -28,6 +30,8 @@ export class AppDials {
   readonly #isRedirected: boolean;
   #askedMs = Number.NEGATIVE_INFINITY;
   #sight: Record<Family, Sight> = { ip: "none", ip6: "none" };
+  /** With all routes in place. */
+  #bestSight: Sight = "caller";
   readonly #own = new Map<string, boolean>();
 
   /** `isRedirected`: this host has a redirect, or will have it in a moment. */
@@ -42,9 +46,16 @@ export class AppDials {
     if (nowMs - this.#askedMs > KNOWN_FOR_MS) this.#ask(nowMs);
     const family = isIpv6Text(app) ? "ip6" : "ip";
     const isSameFamily = isIpv6Text(caller) === isIpv6Text(app);
-    if (isSameFamily && this.#isOwn(caller)) return { address: caller };
-    const sight = this.#sight[family];
     const isPublished = mark !== APP_MARK;
+    if (isSameFamily && this.#isOwn(caller)) return { address: caller };
+    if (caller === app && !isPublished) {
+      // The host has lost the app's address, as while a network manager reconfigures. Borrowed, it would get no answer even after its return.
+      this.#own.delete(caller);
+      return undefined;
+    }
+    const isMissing = this.#isRedirected && this.#sight[family] !== this.#bestSight;
+    if (isMissing && nowMs - this.#askedMs > MISSING_FOR_MS) this.#ask(nowMs);
+    const sight = this.#sight[family];
     if (sight === "caller" && isSameFamily && !isLinkLocal(caller))
       return { address: caller, port, isBorrowed: true, mark, isPublished };
     if (sight !== "none")
@@ -57,6 +68,7 @@ export class AppDials {
     this.#askedMs = nowMs;
     this.#own.clear();
     const isAllowed = CALLER_SYSCTLS.every(isOn);
+    this.#bestSight = isAllowed ? "caller" : "reserved";
     this.#sight = { ip: this.#sightOf("ip", isAllowed), ip6: this.#sightOf("ip6", isAllowed) };
   }
 

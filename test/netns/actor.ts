@@ -137,7 +137,23 @@ async function callApp({ address, port, from, fromPort }: Order): Promise<unknow
   });
 }
 
-/** The same by TCP: says something, and resolves with what the app answers. */
+let kept: { readonly dials: AppDials; readonly clock: { nowMs: number } } | undefined;
+
+/** The address from which one and the same AppDials would call, after its clock went on by `laterMs`. */
+async function dialsFrom({ address, from, laterMs }: Order): Promise<unknown> {
+  if (kept === undefined) {
+    const own = await ourLoop();
+    const clock = { nowMs: 0 };
+    const { libc, arena } = own;
+    const stopped = { libc, arena, at: (at: number) => own.at(at), nowMs: () => clock.nowMs };
+    kept = { dials: new AppDials(stopped as Loop, true), clock };
+  }
+  kept.clock.nowMs += laterMs as number;
+  const seen = kept.dials.from(from as string, 0, address as string);
+  return seen === undefined ? "nowhere" : `${seen.isBorrowed ? "borrowed" : "own"} ${seen.address}`;
+}
+
+/** As callApp(), by TCP: says something, and resolves with what the app answers. */
 async function callAppByTcp({ address, port, from }: Order): Promise<unknown> {
   const own = await ourLoop();
   const target = { is: "plain", address: address as string, port: port as number } as const;
@@ -591,6 +607,7 @@ const acts: Record<string, (order: Order) => Promise<unknown> | unknown> = {
   hello: () => "hello",
   callApp,
   callAppByTcp,
+  dialsFrom,
   useAgain,
   seen: () => seen,
   forget: () => {

@@ -1,6 +1,7 @@
 // Hosts with routing and marks of their own: several uplinks, VPNs. Their rules may come after the redirect's, at any time.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { applyRedirect, redirectStatus } from "../../agent/os/redirect/apply.ts";
+import { DNS_TABLE, RESERVED_CALLER, ROUTE_PROTOCOL } from "../../agent/os/redirect/rules.ts";
 import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./lab.ts";
 import {
   APP_PORT,
@@ -88,6 +89,31 @@ function suite(backend: Backend): void {
   afterAll(() => lab.down());
 
   test("works without any", async () => expect(await works()).toEqual(AS_WANTED));
+
+  const dialsFrom = (from: string, laterMs: number) =>
+    agent?.ask<string>({ act: "dialsFrom", address: HOST.ip, from, laterMs });
+
+  test("may lose the redirect's routes: apps are dialled as their callers again as soon as these are back", async () => {
+    const ofMarks = `route flush table ${DNS_TABLE}\n`;
+    for (const [flush, meanwhile] of [
+      [`${ofMarks}route flush table local proto ${ROUTE_PROTOCOL}\n`, "nowhere"],
+      [ofMarks, `borrowed ${RESERVED_CALLER.ip}`],
+    ] as const) {
+      await run("ip -4 -batch -", flush);
+      expect(await dialsFrom(PEER.ip, 2_000)).toBe(meanwhile);
+      expect((await applyRedirect(plan, lab.runner)).ok).toBe(true);
+      expect(await dialsFrom(PEER.ip, 50)).toBe(`borrowed ${PEER.ip}`);
+    }
+  });
+
+  test("may lose its address for a moment: its own programs reach apps again as soon as it is back", async () => {
+    await run(`ip addr del ${HOST.ip}/24 dev eth0`);
+    const meanwhile = await dialsFrom(HOST.ip, 2_000);
+    await run(`ip addr add ${HOST.ip}/24 dev eth0`);
+    await run(`ip route replace default via ${PEER.ip}`);
+    expect((await applyRedirect(plan, lab.runner)).ok).toBe(true);
+    expect([meanwhile, await dialsFrom(HOST.ip, 0)]).toEqual(["nowhere", `own ${HOST.ip}`]);
+  });
 
   test("may get rules that the kernel puts before all others", async () => {
     const atFirst = await agent?.ask<number[]>({ act: "countRoutes" });
