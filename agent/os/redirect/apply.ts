@@ -20,8 +20,9 @@ import type { Runner } from "./runner.ts";
 export async function chooseBackend(
   runner: Runner,
 ): Promise<Result<RedirectPlan["backend"], string>> {
-  const ours = ["nft", "list", "table", ...NFT_TABLE.split(" ")];
-  if ((await runner.run(ours)).code === 0) return ok("nft");
+  // Not the table's rules, which can take many seconds to list (nft-outline.ts).
+  const tables = await runner.run(["nft", "list", "tables"]);
+  if (tables.stdout.split("\n").includes(`table ${NFT_TABLE}`)) return ok("nft");
   const iptables = await firstFailure([["iptables-save"], ["ipset", "list", "-n"]], runner);
   if (iptables === undefined) return ok("iptables");
   const nft = await firstFailure([["nft", "list", "tables"]], runner);

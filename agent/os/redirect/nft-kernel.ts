@@ -40,12 +40,26 @@ function elementText(value: Value): string {
   return value.concat.map(protocolName).join(" . ");
 }
 
-/** undefined: there is no such table. */
+/** undefined: there is no such table. nft never prints rules that match cgroups here, because that can take many seconds (nft-outline.ts). */
 export async function readTable(
   runner: Runner,
   table = NFT_TABLE,
 ): Promise<Result<TableView | undefined, string>> {
-  const argv = ["nft", "-j", "list", "table", ...table.split(" ")];
+  const outline = runner.readCgroupTable?.(table.replace("inet ", ""));
+  if (outline === undefined) return await list(runner, `table ${table}`);
+  const sets = new Map<string, ReadonlySet<string>>();
+  const listed = outline.setNames.map((name) => list(runner, `set ${table} ${name}`));
+  for (const one of await Promise.all(listed)) {
+    if (!one.ok) return one;
+    for (const [name, elements] of one.value?.sets ?? []) sets.set(name, elements);
+  }
+  const chains = [...outline.chains].map(([name, rules]) => [name, rules.map(readStamp)] as const);
+  return ok({ chains: new Map(chains), sets });
+}
+
+/** `what`: a table or one set, in nft's words. */
+async function list(runner: Runner, what: string): Promise<Result<TableView | undefined, string>> {
+  const argv = ["nft", "-j", "list", ...what.split(" ")];
   const ran = await runner.run(argv);
   // A kernel without nf_tables holds no table either.
   if (ran.code !== 0)

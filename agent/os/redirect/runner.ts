@@ -1,5 +1,6 @@
-// Running the host's firewall programs. Tests put `ip netns exec NAME` in front; nothing else ever differs.
+// Running the host's firewall programs. Tests put `ip netns exec NAME` in front; nothing else ever differs, except that they cannot use netlink.
 import type { Log } from "../../base/log.ts";
+import { readCgroupTable, type TableOutline } from "../nft-outline.ts";
 
 export interface Ran {
   /** 127: there is no such program. */
@@ -23,6 +24,8 @@ export interface Runner {
   feed(argv: readonly string[]): Feed;
   /** Starts a program that outlives this process, with copies of these descriptors. */
   detach(argv: readonly string[], descriptors: readonly number[]): void;
+  /** See nft-outline.ts. Absent where programs run in another namespace than this process. */
+  readCgroupTable?(table: string): TableOutline | undefined;
 }
 
 /** No firewall command takes this long unless the kernel or another program's lock is stuck. */
@@ -47,6 +50,7 @@ export function hostRunner(prefix: readonly string[] = []): Runner {
     },
     feed: (argv) => feedProgram([...prefix, ...argv]),
     detach: (argv, descriptors) => detachProgram([...prefix, ...argv], descriptors),
+    ...(prefix.length === 0 ? { readCgroupTable } : {}),
   };
 }
 

@@ -1,0 +1,75 @@
+// nft searches all of /sys/fs/cgroup to print a rule whose cgroup is gone. The agent compares and replaces such rules without having them printed.
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { existsSync, mkdirSync, rmdirSync, statSync } from "node:fs";
+import { hostRunner } from "../../agent/os/redirect/runner.ts";
+import { cgroupRoot } from "../../agent/os/redirect/slice.ts";
+import type { Job, Outcome } from "./cgroup-rules-job.ts";
+import { canRun, Lab, PEER } from "./lab.ts";
+import { BACKENDS, inputFor, planned } from "./redirect-plan.ts";
+
+const root = cgroupRoot();
+const lacks = root === undefined ? "rules for cgroups: there are no cgroups v2 here" : undefined;
+if (lacks !== undefined && process.env["CI"] !== undefined) throw new Error(lacks);
+if (lacks !== undefined) console.error(`SKIPPED ${lacks}`);
+
+describe.skipIf(!canRun("rules for cgroups") || lacks !== undefined)("rules for cgroups", () => {
+  const paths = ["old", "new"].map((name) => `imtest${process.pid}-${name}`);
+  const [oldPath = "", newPath = ""] = paths;
+  let lab: Lab;
+  beforeAll(async () => {
+    lab = await Lab.up();
+    for (const path of paths) mkdirSync(`${root}/${path}`);
+  });
+  afterAll(async () => {
+    for (const path of paths) if (existsSync(`${root}/${path}`)) rmdirSync(`${root}/${path}`);
+    await lab.down();
+  });
+
+  const planFor = (path: string) => {
+    const owner = { is: "cgroup", path, inode: statSync(`${root}/${path}`).ino } as const;
+    const task = { name: "shop/jobs", outboundPort: 15_110, owner, appPorts: [8_000] };
+    const workloads = [...inputFor(BACKENDS[2]).workloads, task];
+    return planned(BACKENDS[2], { workloads, resolvers: [PEER.ip] });
+  };
+  /** In a process of the host's namespace, as the agent is. `ip netns exec` hides the cgroups. */
+  const run = async (job: Job): Promise<Outcome> => {
+    const mounted = ["sh", "-ec", 'mount -t cgroup2 none /sys/fs/cgroup; exec "$@"', "sh"];
+    const program = [process.execPath, new URL("./cgroup-rules-job.ts", import.meta.url).pathname];
+    const runner = hostRunner(["ip", "netns", "exec", lab.host, ...mounted]);
+    const ran = await runner.run(program, JSON.stringify(job));
+    expect(ran.stderr).toBe("");
+    return JSON.parse(ran.stdout) as Outcome;
+  };
+  const nft = async (text: string): Promise<void> =>
+    expect((await lab.runner.run(["nft", text])).stderr).toBe("");
+
+  test("are replaced without a listing when their cgroup is gone, and names stay captured", async () => {
+    expect(await run({ plan: planFor(oldPath) })).toMatchObject({ changed: true, after: [] });
+    rmdirSync(`${root}/${oldPath}`);
+    const outcome = await run({
+      plan: planFor(newPath),
+      first: `add element inet ironmesh dns_ip { ${PEER.ip} . udp . 53 timeout 1m }`,
+    });
+    expect(outcome).toMatchObject({ backend: "nft", changed: true, after: [], listings: [] });
+    expect(outcome.before).toContain("chain owner holds other rules than planned");
+    expect(outcome.loaded).toMatch(/set dns_ip .*elements = \{ 10\.77\.1\.2 \. udp \. 53 \}/);
+  });
+
+  test("are left alone while they are as planned", async () => {
+    const outcome = await run({ plan: planFor(newPath) });
+    expect(outcome).toMatchObject({ before: [], changed: false, listings: [] });
+  });
+
+  test("do not hide what other programs changed in the table", async () => {
+    await nft("insert rule inet ironmesh owner meta skuid 7 return");
+    await nft("add chain inet ironmesh foreign");
+    await nft("flush set inet ironmesh endpoints_ip");
+    const outcome = await run({ plan: planFor(newPath) });
+    expect(outcome).toMatchObject({ changed: true, after: [], listings: [] });
+    expect(outcome.before).toEqual([
+      "chain owner holds other rules than planned",
+      "chain foreign is not planned",
+      "endpoint 10.77.1.1 . tcp . 7000 is missing",
+    ]);
+  });
+});
