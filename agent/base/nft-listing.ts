@@ -34,7 +34,7 @@ const CHAIN_OR_SET = /^\t(chain|set) (.+?) \{$([\s\S]*?)^\t\}$/gm;
 const STATEMENT_START = /\n\t\t(?![\t}])/;
 const BASE = /^type (\S+) hook (\S+) .*?priority ([^;]+);(?: policy (\w+);)?/;
 const ELEMENT = /(?:"[^"]*"|[^,"])+/g;
-const WORD = /"([^"]*)"|\S+/g;
+const WORD = /"[^"]*"|\S+/g;
 
 /** Fails if the text ends inside a table. */
 export function parseListing(text: string): Result<readonly ListedTable[], string> {
@@ -70,10 +70,10 @@ function parseElements(statements: readonly string[]): readonly ListedElement[] 
   const text = statements.find((one) => one.startsWith("elements = {")) ?? "";
   const list = text.slice(text.indexOf("{") + 1, text.lastIndexOf("}")).trim();
   return (list.match(ELEMENT) ?? []).map((element) => {
-    const words = [...element.matchAll(WORD)];
+    const words = element.match(WORD) ?? [];
     const key: string[] = [];
-    for (let at = 0; at === 0 || words[at - 1]?.[0] === "."; at += 2)
-      key.push(words[at]?.[1] ?? words[at]?.[0] ?? "");
+    for (let at = 0; at === 0 || words[at - 1] === "."; at += 2)
+      key.push((words[at] ?? "").replaceAll('"', ""));
     return { key, packets: Number(/ counter packets (\d+)/.exec(element)?.[1] ?? 0) };
   });
 }

@@ -18,7 +18,7 @@ export async function removeMadeTables(
       sets.size === 0 &&
       chains.every(({ rules, base }) => rules.length === 0 && base?.policy !== "drop");
     if (!isEmpty) continue;
-    // Deleting a chain that got a rule meanwhile fails, and the whole transaction with it.
+    // A rule that was added since the listing goes too: nft cannot delete a chain only if it is empty.
     const text = [
       ...chains.map((chain) => `delete chain ${family} ${table} ${chain.name}`),
       `delete table ${family} ${table}`,
