@@ -8,7 +8,7 @@ import { sample, TRUST_DOMAIN } from "../test/support/reporting-mesh.ts";
 import type { Peer } from "./http/peer.ts";
 import { minuteQuestion, topic } from "./http/shares.ts";
 import { graphOf } from "./push/edge-graph.ts";
-import { EDGES_MAX, EdgeHistory } from "./push/edge-history.ts";
+import { EDGES_MAX, EDGES_PER_HOST_MAX, EdgeHistory } from "./push/edge-history.ts";
 import { FIELDS } from "./push/edge-record.ts";
 import { MeshFacts } from "./push/mesh-facts.ts";
 import { MeshTraffic } from "./push/mesh-traffic.ts";
@@ -225,4 +225,23 @@ test("only the servers' identity may ask, and only for a bounded window", async 
     verified(serverIdentity("other.test")),
   ])
     expect(await status(peer)).toBe(403);
+});
+
+test("a reader who uses up the questions leaves no gap in the series", async () => {
+  const a = start("a");
+  start("b");
+  for (let i = 0; i < QUESTIONS_MAX; i++)
+    await a.traffic.read({ slotMs: 5_000, firstSlot: i, endSlot: i + 1 });
+  expect((await a.traffic.minute(1)).isWhole).toBe(true);
+});
+
+test("a host with many large edges does not push other hosts out of an answer", () => {
+  const edgeOf = (host: string, fields: number) => ({
+    ...{ host, facts: { padding: "x".repeat(4_000) }, answersSince: () => [] },
+    sum: (into: Float64Array) => into.fill(1, 0, fields),
+  });
+  const records = [...Array(EDGES_PER_HOST_MAX).fill(edgeOf("vm1", FIELDS)), edgeOf("vm2", 1)];
+  const history = { records } as unknown as EdgeHistory;
+  const { edges, isCut } = trafficShareOf(history, [], { slotMs: 5_000, firstSlot: 0, endSlot: 1 });
+  expect([isCut, edges.some(({ host }) => host === "vm2")]).toEqual([true, true]);
 });

@@ -7,6 +7,8 @@ import { err, ok, type Result } from "../../agent/base/result.ts";
 
 /** A dead or frozen server delays a reader by this much. */
 export const SHARE_DEADLINE_MS = 1_000;
+/** How long the asked server waits for its agents, so that one frozen agent does not hide the others. */
+export const AGENTS_WITHIN_MS = SHARE_DEADLINE_MS / 2;
 export const SHARE_FRESH_MS = 4_000;
 /** Different questions within SHARE_FRESH_MS. It bounds the memory of answers, and what readers can make another server do. */
 export const QUESTIONS_MAX = 32;
@@ -23,6 +25,7 @@ export interface Question<T> {
   readonly schema: z.ZodType<T>;
   /** The answer covers the time from here on, so a server that has ended since then counts as missing. Wall clock. */
   readonly sinceMs?: number;
+  /** Only for the rounds of the series, for which no reader waits. QUESTIONS_MAX does not hold them back: a gap would stay for a day. */
   readonly deadlineMs?: number;
 }
 
@@ -108,7 +111,7 @@ export class OtherServers {
     const key = JSON.stringify([question.topic, question.body, servers]);
     const known = this.#asked.get(key);
     if (known !== undefined) return known as Promise<Shares<T>>;
-    if (this.#asked.size >= QUESTIONS_MAX) {
+    if (this.#asked.size >= QUESTIONS_MAX && question.deadlineMs === undefined) {
       const missing = servers.map((urls) => lacking(urls[0], "readers ask too much at once"));
       return Promise.resolve({ shares: [], missing });
     }

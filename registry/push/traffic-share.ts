@@ -1,5 +1,6 @@
 // One server's share of the traffic, as it travels to another server: every text, list and number bounded, nothing unknown (record 94).
 import * as z from "zod";
+import { interleave } from "../../agent/base/interleave.ts";
 import { EDGES_MAX, type EdgeHistory } from "./edge-history.ts";
 import { edgeSample } from "./edge-message.ts";
 import {
@@ -79,7 +80,7 @@ export function dense(pairs: z.infer<typeof sparseSum>, sum = new Float64Array(F
   return sum;
 }
 
-/** Edges with traffic come first, so a cut drops idle ones first. */
+/** Edges with traffic come first, so a cut drops idle ones first. Hosts take turns, so one host cannot push out the others. */
 export function trafficShareOf(
   history: EdgeHistory,
   connected: string[],
@@ -93,8 +94,10 @@ export function trafficShareOf(
       .map(({ status, flags, count }) => ({ status, flags, count }));
     return { host: record.host, facts: record.facts, sum: sparse(sum), answers };
   });
-  const edges = fitting(all.sort((a, b) => b.sum.length - a.sum.length));
-  const isCut = (all[edges.length]?.sum.length ?? 0) > 0;
+  const busy = all.filter(({ sum }) => sum.length > 0);
+  const inTurns = interleave([...Map.groupBy(busy, ({ host }) => host).values()]);
+  const edges = fitting([...inTurns, ...all.filter(({ sum }) => sum.length === 0)]);
+  const isCut = edges.length < busy.length;
   const { omitted, evicted, refused } = history;
   return { edges, isCut, connected, omitted, evicted, refused };
 }
