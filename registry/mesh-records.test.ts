@@ -7,8 +7,12 @@ import { LinkedServers } from "../test/support/linked-servers.ts";
 import { identityOf, RecordedMesh, refusalOf } from "../test/support/recorded-mesh.ts";
 import { AgentReports } from "./dashboard/agent-reports.ts";
 import { meshReports } from "./dashboard/host-share.ts";
+import { type RecorderDeps, recorderTopics } from "./dashboard/recorder-routes.ts";
 import { recordingPage } from "./dashboard/recording-view.ts";
 import { topic } from "./http/shares.ts";
+import { findDecision } from "./push/find-decision.ts";
+import type { Hub } from "./push/hub.ts";
+import { AGENTS_WITHIN_MS } from "./push/other-servers.ts";
 import {
   meshRecording,
   meshRecordings,
@@ -20,7 +24,7 @@ import {
 } from "./push/recorder-share.ts";
 import { ENDS_AFTER_MS, type Recording } from "./push/recordings.ts";
 import { refusalRows } from "./push/refusal-view.ts";
-import { type Refusal, summed } from "./push/refusals.ts";
+import { type Refusal, Refusals, summed } from "./push/refusals.ts";
 
 let mesh: RecordedMesh;
 let link: LinkedServers;
@@ -149,4 +153,48 @@ test("an agent's huge counts do not make its server's whole answer malformed", a
   link.serve("b", { refusals: always(roundShareOf({ ...round, refusals: summed([huge, huge]) })) });
   const merged = await meshRefusals(Promise.resolve(round), link.othersOf("a"), mesh.hub);
   expect([merged.refusals.length, merged.missing]).toEqual([1, []]);
+});
+
+/** The real topics of a server whose agents answer as `agents` says. */
+function serveAgents(name: string, agents: Partial<Hub>): void {
+  const { clock } = link;
+  const hub = { latest: mesh.latest, ...agents } as Hub;
+  const deps = { hub, refusals: new Refusals(hub, clock), timers: clock };
+  link.serve(name, recorderTopics(deps as unknown as RecorderDeps));
+}
+
+test("a frozen agent does not keep the other refusals from the server that asks", async () => {
+  const lines = [JSON.stringify(refusalOf("GET", "/real"))];
+  serveAgents("b", {
+    connectedHosts: ["vm1", "vm2"],
+    watch: (host) =>
+      host === "vm1" ? new Promise(() => undefined) : Promise.resolve(ok({ lines } as never)),
+  });
+  const none = { refusals: [], isCut: false, hostsAnswered: 0, gaps: [] };
+  const asked = meshRefusals(Promise.resolve(none), link.othersOf("a"), mesh.hub);
+  for (let halves = 0; halves < 2; halves++) {
+    for (let turn = 0; turn < 8; turn++) await new Promise((resolve) => setImmediate(resolve));
+    link.clock.pass(AGENTS_WITHIN_MS);
+  }
+  expect(await asked).toMatchObject({
+    ...{ refusals: [{ host: "vm2" }], gaps: [{ host: "vm1" }] },
+    ...{ hostsAnswered: 1, missing: [] },
+  });
+});
+
+test("a decision is found at the server that has its host's session", async () => {
+  const record = refusalOf("GET", "/real");
+  serveAgents("b", {
+    currentNumberOf: () => undefined,
+    explain: async (_, id) =>
+      id === record.id ? ok({ host: "somebody-else", record, reason: "no" }) : err("it is gone"),
+  });
+  const deps = { hub: mesh.hub, mesh: mesh.mesh.settings, others: link.othersOf("a") };
+  expect(await findDecision(deps, record.id)).toMatchObject({ value: { host: "vm2", record } });
+  const older = await findDecision(deps, `${record.id}0`);
+  expect(older).toMatchObject({ error: { code: "unknown_decision", next: "it is gone" } });
+  link.answerers.delete("b");
+  expect(await findDecision(deps, `${record.id}1`)).toMatchObject({
+    error: { code: "host_away", message: expect.stringContaining("b:15010") },
+  });
 });

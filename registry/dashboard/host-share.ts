@@ -3,13 +3,11 @@ import * as z from "zod";
 import { err, ok } from "../../agent/base/result.ts";
 import { hostStatuses, type OperatorRoutesDeps } from "../http/operators.ts";
 import { NACK_REASON_CHARS_MAX, NACK_REASONS_MAX } from "../push/agent-messages.ts";
-import { fitting, lacking, type OtherServers } from "../push/other-servers.ts";
+import { AGENTS_WITHIN_MS, fitting, lacking, type OtherServers } from "../push/other-servers.ts";
 import { hostReport } from "../push/report-message.ts";
 import { hostName, SHARED_HOSTS_MAX } from "../push/traffic-share.ts";
 import type { AgentReports, Reported } from "./agent-reports.ts";
 
-/** Half of the asking server's deadline, so that one frozen agent does not hide the others. */
-const REPORTS_WITHIN_MS = 500;
 const ERROR_CHARS_MAX = 1_024;
 
 const time = z.number().min(0).max(1e15);
@@ -75,7 +73,7 @@ export async function hostShareOf(
   },
   only: string | undefined,
 ) {
-  const reports = await deps.reports.read(only, REPORTS_WITHIN_MS);
+  const reports = await deps.reports.read(only, AGENTS_WITHIN_MS);
   const { latest } = deps.hub;
   const records = (latest?.hosts ?? []).filter(({ name }) => reports.has(name));
   const since = new Map(deps.hub.statuses().map((one) => [one.host, one.since]));

@@ -12,17 +12,17 @@ import {
   withoutParameters,
 } from "../../agent/api/recordings.ts";
 import { mayTap, type Role, tapperOf } from "../../agent/api/roles.ts";
-import type { Clock } from "../../agent/base/clock.ts";
+import type { Clock, Timers } from "../../agent/base/clock.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { refuse, tooSoon } from "../http/answers.ts";
 import { auditReading } from "../http/call-audit.ts";
 import type { Limits } from "../http/limits.ts";
 import type { Bindings } from "../http/peer.ts";
 import { topic } from "../http/shares.ts";
-import { compiledOn, findDecision } from "../push/find-decision.ts";
+import { compiledOn, decisionShareOf, findDecision } from "../push/find-decision.ts";
 import type { Hub } from "../push/hub.ts";
 import type { Mesh } from "../push/mesh.ts";
-import type { OtherServers } from "../push/other-servers.ts";
+import { AGENTS_WITHIN_MS, type OtherServers } from "../push/other-servers.ts";
 import { isOwnDecision } from "../push/recall.ts";
 import {
   meshRecording,
@@ -50,6 +50,7 @@ export interface RecorderDeps {
   readonly sessions: OperatorSessions;
   readonly limits: Limits;
   readonly clock: Clock;
+  readonly timers: Timers;
 }
 
 type Env = { Bindings: Bindings; Variables: { operator: string; roles: readonly Role[] } };
@@ -103,7 +104,10 @@ export function recorderRoutes(deps: RecorderDeps) {
 /** What other servers may ask. The answers hold only this server's own data. */
 export const recorderTopics = (deps: RecorderDeps) => ({
   recordings: topic(recordingsQuestion, ({ edge }) => recordingShareOf(deps.recordings, edge)),
-  refusals: topic(z.strictObject({}), async () => roundShareOf(await deps.refusals.read())),
+  refusals: topic(z.strictObject({}), async () =>
+    roundShareOf(await deps.refusals.readWithin(AGENTS_WITHIN_MS, deps.timers)),
+  ),
+  decision: topic(refusalQuestion, ({ id }) => decisionShareOf(deps.hub, id)),
   refusal: topic(refusalQuestion, async ({ id }) => {
     const found = await findRefusal(deps, deps.refusals, id);
     return found.ok ? [found.value] : [];

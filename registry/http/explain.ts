@@ -11,6 +11,7 @@ import { findDecision } from "../push/find-decision.ts";
 import { withoutHeaderValues } from "../push/hidden-values.ts";
 import type { Hub } from "../push/hub.ts";
 import type { Mesh } from "../push/mesh.ts";
+import type { OtherServers } from "../push/other-servers.ts";
 import { inert } from "../push/recall.ts";
 import { namespaceOf } from "../push/refusal-view.ts";
 import { BODY_BYTES_MAX, bounded, readBody, refuse } from "./answers.ts";
@@ -47,7 +48,12 @@ const STATUS = {
   invalid_question: 400,
 } as const satisfies Record<ExplainRefusal["code"], number>;
 
-export function explainRoutes(deps: ExplainDeps & CallAuditDeps) {
+interface ExplainRoutesDeps extends ExplainDeps, Pick<CallAuditDeps, "limits" | "clock"> {
+  readonly mesh: ExplainDeps["mesh"] & CallAuditDeps["mesh"];
+  readonly others: OtherServers;
+}
+
+export function explainRoutes(deps: ExplainRoutesDeps) {
   return new Hono<OperatorEnv>()
     .get("/v1/decisions/:id", (c) => showDecision(c, deps, c.req.param("id")))
     .post("/v1/explain", bounded(BODY_BYTES_MAX), async (c) => {
@@ -64,10 +70,10 @@ const WITHOUT_ROLE =
 /** A decision is a single call, and ids are counted, so a reader could list them. It needs the role and the audit record of a tap. */
 async function showDecision(
   c: Context<OperatorEnv>,
-  deps: ExplainDeps & CallAuditDeps,
+  deps: ExplainRoutesDeps,
   id: string,
 ): Promise<Response> {
-  const found = await findDecision({ hub: deps.hub, mesh: deps.mesh.settings }, id);
+  const found = await findDecision({ ...deps, mesh: deps.mesh.settings }, id);
   if (!found.ok) {
     const { code, message, next } = found.error;
     return refuse(c, code === "invalid_id" ? 400 : 404, code, message, { next });

@@ -30,6 +30,7 @@ import type { EditCheck } from "../push/edits.ts";
 import type { Hub } from "../push/hub.ts";
 import { readChange, revealsSecrets } from "../push/kept-edits.ts";
 import type { ApplyRequest, Refusal } from "../push/mesh.ts";
+import type { OtherServers } from "../push/other-servers.ts";
 import type { MeshState } from "../store/store.ts";
 import { type AccessRoutesDeps, accessRoutes } from "./access-routes.ts";
 import { type AdoptionDeps, adoptionRoutes } from "./adoption.ts";
@@ -70,6 +71,7 @@ export interface OperatorRoutesDeps
   /** Where a host that keeps changing its address was seen last. */
   restless(host: string): SeenAt | undefined;
   sources(state: MeshState): readonly SourceStatus[];
+  readonly others: OtherServers;
 }
 
 const applyBody = z.strictObject({ documents: z.array(z.unknown()) });

@@ -103,7 +103,7 @@ export const decisionRecord = z.strictObject({
     .optional(),
 });
 
-const answer = z.strictObject({
+export const decisionAnswer = z.strictObject({
   host: name,
   record: decisionRecord,
   reason: text,
@@ -115,7 +115,7 @@ const answer = z.strictObject({
 export const decisionReply = z.strictObject({
   type: z.literal("decision"),
   turn: count,
-  answer: answer.optional(),
+  answer: decisionAnswer.optional(),
   /** Why there is none, with what to do. */
   error: text.optional(),
 });

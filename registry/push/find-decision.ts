@@ -1,11 +1,15 @@
 // From a decision's id to its host, and the host's own answer.
+import * as z from "zod";
 import { type DecisionAnswer, hostTag, tagOf } from "../../agent/api/decisions.ts";
 import type { MeshSettings } from "../../agent/api/session.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { explainDecision } from "../../agent/policy/explain/explain-decision.ts";
 import type { LocalWorkload } from "../../agent/policy/snapshot.ts";
+import type { Position } from "../store/store.ts";
+import { decisionAnswer } from "./decision-message.ts";
 import { meshDirectory } from "./explain-mesh.ts";
 import type { Hub } from "./hub.ts";
+import type { OtherServers } from "./other-servers.ts";
 import type { Publication } from "./units.ts";
 
 export interface NotFound {
@@ -17,25 +21,75 @@ export interface NotFound {
 export interface FindDeps {
   readonly hub: Hub;
   readonly mesh: MeshSettings;
+  /** They are asked for a host that has no session here. */
+  readonly others?: OtherServers;
 }
 
+/** Hosts whose names have the same tag. */
+const NAMESAKES_MAX = 8;
+const advice = z.string().max(8_192);
+const count = z.int().nonnegative();
+const decisionShare = z
+  .array(
+    z.union([
+      z.strictObject({
+        told: decisionAnswer,
+        current: z.strictObject({ epoch: count, version: count }).optional(),
+      }),
+      z.strictObject({
+        code: z.enum(["unknown_decision", "host_away"]),
+        message: advice,
+        next: advice,
+      }),
+    ]),
+  )
+  .max(NAMESAKES_MAX);
+
 export async function findDecision(
-  { hub, mesh }: FindDeps,
+  { hub, mesh, others }: FindDeps,
   id: string,
 ): Promise<Result<DecisionAnswer, NotFound>> {
-  const tag = tagOf(id);
-  if (tag === undefined) return err(NO_ID);
-  const hosts = (hub.latest?.hosts ?? []).filter(({ name }) => hostTag(name) === tag);
-  if (hosts.length === 0) return err(NOBODY);
-  const told = await Promise.all(hosts.map(async ({ name }) => askHost(hub, name, id)));
-  const found = told.find((one) => one.ok);
-  if (found?.ok === true) return ok(byOwnPolicies(found.value, { hub, mesh }));
-  return told[0] ?? err(NOBODY);
+  if (tagOf(id) === undefined) return err(NO_ID);
+  const hosts = hostsOf(hub, id);
+  const [first] = hosts;
+  if (first === undefined) return err(NOBODY);
+  const own = await decisionShareOf(hub, id);
+  const isSettled = own.length === hosts.length || own.some((one) => "told" in one);
+  const question = { topic: "decision", body: { id }, schema: decisionShare };
+  const { shares = [], missing = [] } = (isSettled ? undefined : await others?.ask(question)) ?? {};
+  const all = [...own, ...shares.flatMap(({ share }) => share)];
+  for (const one of all)
+    if ("told" in one && one.told.record.id === id && hosts.includes(one.told.host))
+      return ok(byOwnPolicies(one.told, one.current, { hub, mesh }));
+  const absent = away(first);
+  const message = [absent.message, ...missing].join(". ");
+  return err(all.find((one) => "code" in one) ?? { ...absent, message });
 }
+
+/** What the hosts with a session here say, and the version that is current for each. The asking server works out the explanation. */
+export async function decisionShareOf(hub: Hub, id: string) {
+  const asked = hostsOf(hub, id).map(async (host) => {
+    const told = await askHost(hub, host, id);
+    if (told === undefined) return [];
+    if (!told.ok) return [told.error];
+    const number = hub.currentNumberOf(host);
+    return [
+      { told: told.value, current: number && { epoch: number.epoch, version: number.version } },
+    ];
+  });
+  return (await Promise.all(asked)).flat().slice(0, NAMESAKES_MAX);
+}
+
+const hostsOf = ({ latest }: Hub, id: string): string[] =>
+  (latest?.hosts ?? []).map(({ name }) => name).filter((name) => hostTag(name) === tagOf(id));
 
 /** Who was refused what is the host's word; what policies say of it, and above all the edit that an operator may paste, is worked out here.
  *  Of policies that hold no more only the host knows: their explanation is its word, and offers nothing. */
-function byOwnPolicies(told: DecisionAnswer, { hub, mesh }: FindDeps): DecisionAnswer {
+function byOwnPolicies(
+  told: DecisionAnswer,
+  current: Position | undefined,
+  { hub, mesh }: FindDeps,
+): DecisionAnswer {
   const { latest } = hub;
   const { record, host, explanation } = told;
   const said = (reason: string): string => `its agent says: ${reason}`;
@@ -51,7 +105,7 @@ function byOwnPolicies(told: DecisionAnswer, { hub, mesh }: FindDeps): DecisionA
   const found = compiledOn(host, record.to.workload, latest, mesh);
   if (found === undefined && record.cause !== "connection" && record.cause !== "authentication")
     return bare;
-  const same = [latest.position, hub.currentNumberOf(host)].find(
+  const same = [latest.position, current].find(
     (one) => record.epoch === one?.epoch && record.version === one.version,
   );
   const { epoch, version } = same ?? latest.position;
@@ -76,13 +130,14 @@ export function compiledOn(
   return meshDirectory(latest, mesh).compiled(host, { ...known, hosts: [host] })?.workload;
 }
 
+/** Undefined: the host has no session here. */
 async function askHost(
   hub: Hub,
   host: string,
   id: string,
-): Promise<Result<DecisionAnswer, NotFound>> {
+): Promise<Result<DecisionAnswer, NotFound> | undefined> {
   const asked = hub.explain(host, id);
-  if (asked === undefined) return err(away(host));
+  if (asked === undefined) return undefined;
   if (asked === "too_old") return err(tooOld(host));
   const found = await asked;
   // Who answers is who the session's certificate names, whatever it says itself.

@@ -1,8 +1,9 @@
 // The refusals of all hosts, for the page (record 93). Hosts are asked only while a page asks, and all pages share one round.
 import type { DecisionRecord } from "../../agent/api/decisions.ts";
 import { type HostGap, RECALL_LINES_MAX } from "../../agent/api/recordings.ts";
-import type { Clock } from "../../agent/base/clock.ts";
+import type { Clock, Timers } from "../../agent/base/clock.ts";
 import { interleave } from "../../agent/base/interleave.ts";
+import { err, type Result } from "../../agent/base/result.ts";
 import type { Hub } from "./hub.ts";
 import { type Asked, recallRefusals } from "./recall.ts";
 
@@ -39,10 +40,18 @@ export const kindOf = ({ record: { cause, by, from, to } }: Refusal): string =>
 const callOf = ({ record: { from, to, request } }: Refusal): string =>
   JSON.stringify([from.identity ?? from.address, to.port, request?.method, request?.path]);
 
+type Answer = Result<DecisionRecord[], string>;
+
+interface Asking {
+  readonly linesMax: number;
+  /** By host. Filled in as the agents answer. */
+  readonly answers: ReadonlyMap<string, Answer>;
+}
+
 export class Refusals {
   readonly #hub: Asked & Pick<Hub, "connectedHosts">;
   readonly #clock: Clock;
-  #round: Promise<Round> | undefined;
+  #round: (Asking & { readonly whole: Promise<Round> }) | undefined;
   #freshUntilMs = 0;
   /** Of the last round. */
   last: readonly Refusal[] = [];
@@ -53,22 +62,38 @@ export class Refusals {
   }
 
   read(): Promise<Round> {
+    return this.#current().whole;
+  }
+
+  /** As read(), but an agent that needs longer becomes a gap. */
+  async readWithin(withinMs: number, timers: Timers): Promise<Round> {
+    const round = this.#current();
+    const late = Promise.withResolvers<undefined>();
+    const timer = timers.after(withinMs, () => late.resolve(undefined));
+    const whole = await Promise.race([round.whole, late.promise]).finally(() => timer.cancel());
+    return whole ?? this.#roundOf(round);
+  }
+
+  #current(): Asking & { readonly whole: Promise<Round> } {
     const nowMs = this.#clock.nowMs();
     if (this.#round !== undefined && nowMs < this.#freshUntilMs) return this.#round;
     const hosts = this.#hub.connectedHosts;
     this.#freshUntilMs = nowMs + FRESH_MS + hosts.length * FRESH_MS_PER_HOST;
-    this.#round = this.#gather(hosts);
+    const share = Math.max(LINES_PER_HOST_MIN, Math.floor(LINES_MAX / hosts.length));
+    const linesMax = Math.min(RECALL_LINES_MAX, share);
+    const answers = new Map<string, Answer>();
+    const asked = hosts.map(async (host) => {
+      answers.set(host, err("its agent has not answered yet"));
+      answers.set(host, await recallRefusals(this.#hub, host, { withinMs: WITHIN_MS, linesMax }));
+    });
+    const whole = Promise.all(asked).then(() => this.#roundOf({ linesMax, answers }));
+    this.#round = { linesMax, answers, whole };
     return this.#round;
   }
 
-  async #gather(hosts: readonly string[]): Promise<Round> {
-    const share = Math.max(LINES_PER_HOST_MIN, Math.floor(LINES_MAX / hosts.length));
-    const recall = { withinMs: WITHIN_MS, linesMax: Math.min(RECALL_LINES_MAX, share) };
-    const answers = await Promise.all(
-      hosts.map(async (host) => ({ host, answer: await recallRefusals(this.#hub, host, recall) })),
-    );
+  #roundOf({ linesMax, answers }: Asking): Round {
     const wallMs = this.#clock.wallMs();
-    const byHost = answers.map(({ host, answer }) =>
+    const byHost = [...answers].map(([host, answer]) =>
       (answer.ok ? answer.value : []).map((record) => ({
         host,
         record: { ...record, lastAtMs: Math.max(0, Math.min(record.lastAtMs, wallMs)) },
@@ -76,13 +101,13 @@ export class Refusals {
     );
     const { refusals, isCut } = mergedRound(byHost);
     this.last = refusals;
-    const gaps = answers.flatMap(({ host, answer }) =>
+    const gaps = [...answers].flatMap(([host, answer]) =>
       answer.ok ? [] : [{ host, error: answer.error }],
     );
     return {
       refusals: this.last,
-      isCut: isCut || byHost.some(({ length }) => length >= recall.linesMax),
-      hostsAnswered: hosts.length - gaps.length,
+      isCut: isCut || byHost.some(({ length }) => length >= linesMax),
+      hostsAnswered: answers.size - gaps.length,
       gaps: gaps.slice(0, GAPS_MAX),
     };
   }
