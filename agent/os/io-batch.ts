@@ -4,7 +4,9 @@
 // Receives go into one slot each. Slots lie side by side without EDIT_ROOM between them: they are shown from the last to the first,
 // so what a handler overwrites behind its bytes belongs to those who had their turn.
 // Sends are copied into the arena and leave at the end of the turn, before anything is closed, or when the room for them is used up.
+
 import { assert } from "../base/assert.ts";
+import { copyBytes } from "../base/copy-bytes.ts";
 import { EDIT_ROOM } from "../base/net.ts";
 import type { Arena } from "./ffi.ts";
 import { type Libc, MSG_NOSIGNAL } from "./libc.ts";
@@ -97,7 +99,7 @@ export class IoBatch {
     } else if (senders.at(-1) !== sender) return false;
     const arena = this.#arena.bytes;
     if (bytes === arena) arena.copyWithin(this.#end, start, end);
-    else for (let i = start, at = this.#end; i < end; i++) arena[at++] = bytes[i] as number;
+    else copyBytes(bytes, start, end, arena, this.#end);
     this.#end += length;
     return true;
   }

@@ -1,6 +1,7 @@
 // Makes a head that was read fit for the next hop: leaves out dropped fields, replaces target or authority, appends fields, and says
 // HTTP/1.1 (RFC 9112 2.3), or HTTP/1.0 where there is no Host, which only that version may lack: a made-up one could choose another site of the
 // app. No builder of strings: bytes are moved once.
+import { copyBytes } from "../../base/copy-bytes.ts";
 import type { RequestHead, ResponseHead } from "./head.ts";
 
 type AnyHead = RequestHead | ResponseHead;
@@ -158,18 +159,10 @@ function putFields(head: AnyHead, out: Uint8Array, at: number): number {
   return end;
 }
 
-/** Within one array copyWithin is cheapest; between two, a loop is for short runs: `subarray` allocates. Reading `.buffer` would cost
- *  more than either. */
+/** Within one array the ranges may overlap. */
 function put(out: Uint8Array, at: number, bytes: Uint8Array, start: number, end: number): number {
   const length = end - start;
-  if (out === bytes) {
-    out.copyWithin(at, start, end);
-  } else if (length > LOOP_BYTES_MAX) {
-    out.set(bytes.subarray(start, end), at);
-  } else {
-    for (let i = 0; i < length; i++) out[at + i] = bytes[start + i] as number;
-  }
+  if (out !== bytes) copyBytes(bytes, start, end, out, at);
+  else if (length > 0) out.copyWithin(at, start, end);
   return at + length;
 }
-
-const LOOP_BYTES_MAX = 192;

@@ -3,6 +3,7 @@
 //
 // Bounds: WINDOW_BYTES a stream that is not read; STREAMS_MAX streams; OUT_BYTES waiting to be sent, and behind it only frames
 // without payload. A peer that breaks any of them, or the grammar, loses the connection.
+import { copyBytes } from "../../base/copy-bytes.ts";
 import {
   type CloseReason,
   EDIT_ROOM,
@@ -217,10 +218,7 @@ export class Carrier implements StreamHandler, FrameEvents {
         continue;
       }
       const to = this.#header(FRAME.data, id, length);
-      this.#out.set(
-        at === 0 && length === bytes.length ? bytes : bytes.subarray(at, at + length),
-        to,
-      );
+      copyBytes(bytes, at, at + length, this.#out, to);
       at += length;
       if (this.#outEnd >= FLUSH_BYTES) this.#flush();
     }
@@ -384,7 +382,7 @@ export class Carrier implements StreamHandler, FrameEvents {
     const { stage } = this.#deps;
     const until = stage.start + end - start;
     if (bytes === stage.bytes) stage.bytes.copyWithin(stage.start, start, end);
-    else stage.bytes.set(bytes.subarray(start, end), stage.start);
+    else copyBytes(bytes, start, end, stage.bytes, stage.start);
     stream.show(stage.bytes, stage.start, until);
   }
 

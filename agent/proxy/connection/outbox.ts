@@ -1,4 +1,5 @@
 // Bytes on their way to one stream: what it has not taken yet and, for a request that may be tried again, also what it has.
+import { copyBytes } from "../../base/copy-bytes.ts";
 import type { Stream } from "../../base/net.ts";
 import type { BufferPool } from "./buffer-pool.ts";
 
@@ -94,12 +95,7 @@ export class Outbox {
 
   #append(bytes: Uint8Array, start: number, end: number): void {
     const room = this.#roomFor(end - start);
-    if (end - start <= COPY_BY_HAND_MAX) {
-      let at = this.#end;
-      for (let i = start; i < end; i++) room[at++] = bytes[i] as number;
-    } else {
-      room.set(bytes.subarray(start, end), this.#end);
-    }
+    copyBytes(bytes, start, end, room, this.#end);
     this.#end += end - start;
   }
 
@@ -122,6 +118,3 @@ export class Outbox {
     return buffer;
   }
 }
-
-/** Below this a loop is cheaper than making a view. */
-const COPY_BY_HAND_MAX = 192;

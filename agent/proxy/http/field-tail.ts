@@ -1,10 +1,8 @@
 // Fields that are appended to a head, built in one place per thread and moved once. They lie behind what heads are built in, in the same
 // array as what was received: moving bytes within one array costs a tenth of moving them between two.
+import { copyBytes } from "../../base/copy-bytes.ts";
 import type { Scratch } from "../../base/net.ts";
 import { TAIL_BYTES_MAX } from "../connection/config.ts";
-
-/** Below this a loop is cheaper than a call. */
-const COPY_BY_HAND_MAX = 64;
 
 export class FieldTail {
   readonly bytes: Uint8Array;
@@ -38,9 +36,7 @@ export class FieldTail {
       this.isFull = true;
       return;
     }
-    const { bytes } = this;
-    if (length > COPY_BY_HAND_MAX) bytes.set(fields, this.end);
-    else for (let i = 0; i < length; i++) bytes[this.end + i] = fields[i] as number;
+    copyBytes(fields, 0, length, this.bytes, this.end);
     this.end += length;
   }
 }

@@ -1,0 +1,22 @@
+// Copies a range from one array to another without making a view of it. In Bun `to.set(from.subarray(...))` takes 80 ns and leaves an object for the
+// collector, a loop takes 0.7 ns a byte, and Buffer's copy() takes 25 ns.
+import { assert } from "./assert.ts";
+
+/** Up to this a loop is cheaper than a call. */
+const LOOP_BYTES_MAX = 32;
+
+/** Copies from[start..end) to to[at..], which must have room. The two ranges must not overlap. */
+export function copyBytes(
+  from: Uint8Array,
+  start: number,
+  end: number,
+  to: Uint8Array,
+  at: number,
+): void {
+  if (end - start <= LOOP_BYTES_MAX) {
+    for (let i = start; i < end; i++) to[at + i - start] = from[i] as number;
+    return;
+  }
+  const copied = Buffer.prototype.copy.call(from, to, at, start, end);
+  assert(copied === end - start, "a copy lies within both arrays");
+}
