@@ -1,7 +1,9 @@
 // What was read of an HTTP/1.1 head: offsets into the bytes it was read from, in a record that is reused, so that
 // a message costs no allocation. Valid as long as those bytes are. RFC 9110, RFC 9112.
 // Read by read-request.ts and read-response.ts, made fit for the next hop by normalize.ts and edit.ts.
+
 import { readLatin1 } from "../../base/bytes.ts";
+import { LOWER } from "./grammar.ts";
 import { LastText } from "./last-text.ts";
 
 export interface HeadLimits {
@@ -26,6 +28,9 @@ export type TargetForm = "origin" | "absolute" | "authority" | "asterisk";
 
 const NO_BYTES = new Uint8Array(0);
 
+/** One of 32 bits, by a field name's length and its first byte in lower case. */
+export const nameBitOf = (length: number, first: number): number => 1 << (length + 5 * first);
+
 /** What requests and responses share. Fields are numbered in order of arrival; field i lies at fields[4 * i .. 4 * i + 3] as
  *  nameStart, nameEnd, valueStart, valueEnd (surrounding whitespace is outside). */
 export class Head {
@@ -36,8 +41,8 @@ export class Head {
   headEnd = 0;
   minorVersion = 1;
   fieldCount = 0;
-  /** Bit n: some name has n letters, or 32 or 64 more. Most names that are asked for are not there. */
-  nameLengths = 0;
+  /** nameBitOf() each name. Most names that are asked for are not there. */
+  nameBits = 0;
   readonly fields: Int32Array;
   /** 1 for fields that do not go to the next hop: hop-by-hop ones and those the caller dropped. */
   readonly dropped: Uint8Array;
@@ -77,7 +82,7 @@ export class Head {
     this.bytes = bytes;
     this.start = start;
     this.fieldCount = 0;
-    this.nameLengths = 0;
+    this.nameBits = 0;
     this.droppedCount = 0;
     this.contentLength = -1;
     this.isChunked = false;
@@ -96,9 +101,14 @@ export class Head {
   /** Index of the first field of that name from `from` on that goes to the next hop; -1: none. What a policy matches is therefore what
    *  the app will see. */
   find(lowerName: string, from = 0): number {
+    const bit = nameBitOf(lowerName.length, lowerName.charCodeAt(0));
+    return (this.nameBits & bit) === 0 ? -1 : this.#search(lowerName, from);
+  }
+
+  /** Apart from find(), which is then small enough to be compiled into its callers. */
+  #search(lowerName: string, from: number): number {
     const { fields, dropped, fieldCount } = this;
     const length = lowerName.length;
-    if ((this.nameLengths & (1 << length)) === 0) return -1;
     for (let i = from; i < fieldCount; i++) {
       const isLong = (fields[i * 4 + 1] as number) - (fields[i * 4] as number) === length;
       if (isLong && dropped[i] === 0 && this.isNamed(i, lowerName)) return i;
@@ -110,8 +120,9 @@ export class Head {
     const start = this.fields[index * 4] as number;
     const length = lowerName.length;
     if ((this.fields[index * 4 + 1] as number) - start !== length) return false;
+    const { bytes } = this;
     for (let i = 0; i < length; i++) {
-      if (lowerOf(this.bytes[start + i] as number) !== lowerName.charCodeAt(i)) return false;
+      if (LOWER[bytes[start + i] as number] !== lowerName.charCodeAt(i)) return false;
     }
     return true;
   }
@@ -264,8 +275,6 @@ function isWord(bytes: Uint8Array, start: number, end: number, word: Uint8Array)
   for (let i = 0; i < word.length; i++) if (bytes[start + i] !== word[i]) return false;
   return true;
 }
-
-const lowerOf = (byte: number): number => (byte >= 65 && byte <= 90 ? byte | 32 : byte);
 
 function byLength(names: readonly string[]): Uint8Array[][] {
   const table: Uint8Array[][] = [];

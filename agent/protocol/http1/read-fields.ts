@@ -2,7 +2,7 @@
 // Shared by requests and responses.
 
 import { DASH, FIELD_VALUE, isName, isNameOrDisguise, LOWER, TOKEN } from "./grammar.ts";
-import type { Head, HeadLimits } from "./head.ts";
+import { type Head, type HeadLimits, nameBitOf } from "./head.ts";
 import {
   NEED_MORE,
   REFUSED_CODING,
@@ -165,10 +165,11 @@ function noteField(
   fields[at + 3] = valueEnd;
   head.dropped[index] = 0;
   const length = nameEnd - start;
-  head.nameLengths |= 1 << length;
+  const first = LOWER[bytes[start] as number] as number;
+  head.nameBits |= nameBitOf(length, first);
   const others = head.alsoDrop[length];
   if (others !== undefined && isOneOf(bytes, start, nameEnd, others)) head.dropField(index);
-  return noteKnown(head, bytes, index, (length << 8) | (LOWER[bytes[start] as number] as number));
+  return noteKnown(head, bytes, index, (length << 8) | first);
 }
 
 function isOneOf(

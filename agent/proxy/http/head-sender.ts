@@ -1,6 +1,8 @@
 // Puts a head that was read, edited for the next hop, and what came with its body into as few pieces as can be: in place when
 // nothing follows the head, otherwise in the thread's scratch, body behind it. One per thread; what it placed is valid within the event.
+
 import { bytesOf } from "../../base/bytes.ts";
+import { copyBytes } from "../../base/copy-bytes.ts";
 import type { Network } from "../../base/net.ts";
 import type { RequestIds } from "../../observe/request-id.ts";
 import {
@@ -119,7 +121,7 @@ export class HeadSender {
     this.#hasMadeId = head.find("x-request-id") < 0 && !drops.includes("x-request-id");
     if (this.#hasMadeId) tail.end = this.#requestIds.write(tail.bytes, tail.end);
     // It is the state of the trace that its caller was in, and means nothing in another or in none.
-    if (head.find("traceparent") < 0) head.drop("tracestate");
+    if (head.find("tracestate") >= 0 && head.find("traceparent") < 0) head.drop("tracestate");
     tail.append(identityFields);
     tail.append(plan.tail);
     return tail;
@@ -164,7 +166,7 @@ export class HeadSender {
     if (length > 0) {
       if (bytes === scratch.bytes) {
         scratch.bytes.copyWithin(end, headEnd, headEnd + length);
-      } else scratch.bytes.set(bytes.subarray(headEnd, headEnd + length), end);
+      } else copyBytes(bytes, headEnd, headEnd + length, scratch.bytes, end);
     }
     this.bytes = scratch.bytes;
     this.start = scratch.start;

@@ -1,5 +1,6 @@
 // A copy of a head's fields for the access log, taken before the head is edited in place. Its memory is reused, and text is made only for a
 // request that gets logged. So a log of errors costs a good request little more than a copy of its head.
+import { copyBytes } from "../../base/copy-bytes.ts";
 import { Head } from "../../protocol/http1/head.ts";
 
 /** A larger buffer serves one request only. */
@@ -15,9 +16,9 @@ export class KeptHead extends Head {
   keep(head: Head): void {
     const { start, headEnd, fieldCount, fields, dropped } = head;
     this.bytes = headEnd - start > BUFFER_BYTES ? new Uint8Array(headEnd - start) : this.#buffer;
-    this.bytes.set(head.bytes.subarray(start, headEnd));
+    copyBytes(head.bytes, start, headEnd, this.bytes, 0);
     this.fieldCount = Math.min(fieldCount, this.dropped.length);
-    this.nameLengths = head.nameLengths;
+    this.nameBits = head.nameBits;
     for (let i = 0; i < fieldCount; i++) this.dropped[i] = dropped[i] as number;
     for (let i = 0; i < fieldCount * 4; i++) this.fields[i] = (fields[i] as number) - start;
   }
