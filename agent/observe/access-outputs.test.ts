@@ -271,3 +271,30 @@ test("the record of a sampled request has the id of its trace", () => {
   const ids = mesh.client.records().map((record) => record["trace_id"]);
   expect(ids).toEqual([mesh.take().client?.traceId ?? "no span"]);
 });
+
+test("the log of errors has the trace id of a failed request too", () => {
+  const mesh = new TracedMesh(sampling(100));
+  mesh.client.plane.deps.accessLog.mode = "errors";
+  mesh.ask();
+  mesh.appAnswers = OK.replace("200", "500");
+  mesh.ask();
+  const ids = mesh.client.records().map((record) => record["trace_id"]);
+  expect(ids).toEqual([mesh.take().client?.traceId ?? "no span"]);
+});
+
+test("the log of errors names a request by its normalised line, with or without a Host", () => {
+  const { mesh, app } = logged(meshConfig({}));
+  mesh.client.plane.deps.accessLog.mode = "errors";
+  app.answer = OK.replace("200", "404");
+  for (const head of [
+    "\r\nDELETE http://server/a/../%62?c HTTP/1.1\r\nx: y\r\nhost: server",
+    "GET /old HTTP/1.0",
+  ]) {
+    mesh.dial("server.default.mesh", 80).send(bytesOfLatin1(`${head}\r\n\r\n`));
+    mesh.clock.pass(100);
+  }
+  expect(mesh.client.records()).toMatchObject([
+    { method: "DELETE", path: "/b?c", authority: "server" },
+    { method: "GET", path: "/old", authority: "" },
+  ]);
+});

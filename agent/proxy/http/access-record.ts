@@ -16,15 +16,18 @@ import type { ForwardPlan } from "./traffic-plan.ts";
 
 /** The heads of one request and its response. An Exchange reuses it. */
 export class RequestEntry {
-  method = "";
-  authority = "";
   /** Of a sampled request. */
   traceId: string | undefined;
   /** When the head of the upstream's response came. */
   answeredMs: number | undefined;
   readonly request: KeptHead;
   response: KeptHead | undefined;
-  #target = "";
+  /** Offsets in `request`, which begins with the method. */
+  #methodEnd = 0;
+  #targetStart = 0;
+  #targetEnd = 0;
+  #hostStart = 0;
+  #hostEnd = 0;
   /** A request that came without an id has the one that it got here, as in the next hop's record. */
   readonly #madeId = new Uint8Array(REQUEST_ID_CHARS);
   #hasMadeId = false;
@@ -34,9 +37,12 @@ export class RequestEntry {
   }
 
   begin(head: RequestHead): void {
-    this.method = head.method;
-    this.authority = head.authority;
-    this.#target = head.target;
+    const { start } = head;
+    this.#methodEnd = head.methodEnd - start;
+    this.#targetStart = head.targetStart - start;
+    this.#targetEnd = head.targetEnd - start;
+    this.#hostStart = head.hostStart - start;
+    this.#hostEnd = head.hostEnd - start;
     this.#hasMadeId = false;
     this.answeredMs = undefined;
     this.request.keep(head);
@@ -54,8 +60,16 @@ export class RequestEntry {
     this.response.keep(head);
   }
 
+  get method(): string {
+    return readLatin1(this.request.bytes, 0, this.#methodEnd);
+  }
+
+  get authority(): string {
+    return readLatin1(this.request.bytes, this.#hostStart, this.#hostEnd);
+  }
+
   get path(): string {
-    return withoutTokens(this.#target);
+    return withoutTokens(readLatin1(this.request.bytes, this.#targetStart, this.#targetEnd));
   }
 
   get requestId(): string | undefined {

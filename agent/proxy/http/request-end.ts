@@ -13,7 +13,8 @@ export function endRequest(
   { recentMs: nowMs, deps: { accessLog, clock, metrics } }: HttpContext,
 ): void {
   const named = exchange.entry ?? exchange.line;
-  if (named !== undefined) named.traceId = exchange.trace?.traceId;
+  const isLogged = accessLog.wantsAll || (named !== undefined && isFailed(exchange));
+  if (isLogged && named !== undefined) named.traceId = exchange.trace?.traceId;
   exchange.trace?.end(exchange, downstream);
   exchange.trace = undefined;
   const family = role.familyOf(exchange);
@@ -31,7 +32,7 @@ export function endRequest(
     const labels = { stat_prefix: prefix, response_code: `${exchange.status}` };
     metrics.counter("ironmesh_route_requests_total", labels).add();
   }
-  if (!accessLog.wantsAll && (named === undefined || !isFailed(exchange))) return;
+  if (!isLogged) return;
   const durationMs = nowMs - exchange.startMs;
   accessLog.ended(new EndedCall(exchange, downstream, role, family.traffic, durationMs, clock));
 }

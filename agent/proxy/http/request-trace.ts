@@ -18,7 +18,7 @@ export interface TraceGate {
 }
 
 export interface RequestTrace {
-  /** Hexadecimal. Absent: the request is not sampled. */
+  /** Hexadecimal, and made anew at each read. Absent: the request is not sampled. */
   readonly traceId?: string;
   /** Writes the trace headers for the next hop. Call it within the event that began the trace. `madeId`: the x-request-id, if this agent made it. */
   propagate(
