@@ -93,8 +93,15 @@ describe("access log", () => {
 
 test("a request id is a random UUID of version 4", () => {
   const out = new Uint8Array(100);
-  const end = new RequestIds(new SeededRandom(3)).write(out, 0);
-  expect(new TextDecoder().decode(out.subarray(0, end))).toMatch(
-    /^x-request-id: [0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}\r\n$/,
+  const ids = new RequestIds(new SeededRandom(3));
+  const decoder = new TextDecoder();
+  const fields = Array.from({ length: 500 }, () =>
+    decoder.decode(out.subarray(0, ids.write(out, 0))),
   );
+  for (const field of fields)
+    expect(field).toMatch(
+      /^x-request-id: [0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}\r\n$/,
+    );
+  const bitsAt = (at: number): number => Math.log2(new Set(fields.map((one) => one[at])).size);
+  expect([...(fields[0] ?? "")].reduce((bits, _, at) => bits + bitsAt(at), 0)).toBe(122);
 });

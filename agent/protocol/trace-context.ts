@@ -1,7 +1,9 @@
 // The trace headers of a request: W3C Trace Context, and B3 as one header or several. W3C's are read and written without allocation.
 // https://www.w3.org/TR/trace-context-2/ and https://github.com/openzipkin/b3-propagation
+
 import { bytesOf, readLatin1 } from "../base/bytes.ts";
 import type { Random } from "../base/clock.ts";
+import { fourDigitsOf } from "../base/hex-digits.ts";
 import type { RequestHead } from "./http1/head.ts";
 import { B3_NAMES } from "./trace-headers.ts";
 
@@ -202,12 +204,6 @@ function fillId(words: DataView, from: number, digits: number, random: Random): 
       words.setInt32(at, fourDigitsOf(bits), true);
       words.setInt32(at + 4, fourDigitsOf(bits >> 4), true);
     }
-}
-
-/** The low half of each byte as a hexadecimal digit. Adding 6 carries for those above 9, which become letters. */
-function fourDigitsOf(bits: number): number {
-  const halves = bits & 0x0f0f0f0f;
-  return halves + 0x30303030 + 39 * (((halves + 0x06060606) >> 4) & 0x01010101);
 }
 
 /** One look at each name: `b3` has a 3 as its second character, and `x-b3-*` as its fourth. */
