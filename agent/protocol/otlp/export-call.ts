@@ -41,19 +41,24 @@ const RETRIED_STATUSES = [429, 502, 503, 504];
 /** CANCELLED, DEADLINE_EXCEEDED, ABORTED, OUT_OF_RANGE, UNAVAILABLE, DATA_LOSS. */
 const RETRIED_GRPC_STATUSES = ["1", "4", "10", "11", "14", "15"];
 
-/** `message`: an Export*ServiceRequest. The result ends with EDIT_ROOM spare bytes. */
-export function writeExportCall(to: ExportTarget, signal: Signal, message: Uint8Array): Uint8Array {
+/** `message`: the parts of an Export*ServiceRequest. The result ends with EDIT_ROOM spare bytes. */
+export function writeExportCall(
+  to: ExportTarget,
+  signal: Signal,
+  message: readonly Uint8Array[],
+): Uint8Array {
   const isGrpc = to.form === "grpc";
   const prefix = new Uint8Array(isGrpc ? PREFIX_BYTES : 0);
-  if (isGrpc) new DataView(prefix.buffer).setUint32(1, message.length);
-  const body = to.form === "json" ? bytesOf(otlpJson(signal, message)) : message;
+  const body = to.form === "json" ? [bytesOf(otlpJson(signal, concat(message)))] : message;
+  const bodyBytes = body.reduce((sum, part) => sum + part.length, 0);
+  if (isGrpc) new DataView(prefix.buffer).setUint32(1, bodyBytes);
   const path = isGrpc ? `/opentelemetry.proto.collector.${SERVICES[signal]}/Export` : to.path;
   const hasAgent = to.headers.some(([name]) => name === "user-agent");
   const lines = [
     `POST ${path ?? `/v1/${signal}`} HTTP/1.1`,
     `host: ${to.host}`,
     `content-type: ${TYPES[to.form]}`,
-    `content-length: ${prefix.length + body.length}`,
+    `content-length: ${prefix.length + bodyBytes}`,
     `traceparent: ${UNSAMPLED}`,
     ...(hasAgent ? [] : ["user-agent: ironmesh-otlp"]),
     ...to.headers.map(([name, value]) => `${name}: ${value}`),
@@ -63,7 +68,7 @@ export function writeExportCall(to: ExportTarget, signal: Signal, message: Uint8
   return concat([
     bytesOf(`${lines.join("\r\n")}\r\n\r\n`),
     prefix,
-    body,
+    ...body,
     new Uint8Array(EDIT_ROOM),
   ]);
 }

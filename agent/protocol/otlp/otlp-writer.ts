@@ -1,5 +1,7 @@
 // Writes OTLP messages as protocol buffers, front to back, into a buffer that grows and is reused.
 // https://protobuf.dev/programming-guides/encoding/ and https://github.com/open-telemetry/opentelemetry-proto
+import { copyBytes } from "../../base/copy-bytes.ts";
+
 const VARINT = 0;
 const FIXED64 = 1;
 const LENGTH = 2;
@@ -23,7 +25,10 @@ export class OtlpWriter {
   }
 
   #reserve(more: number): Uint8Array {
-    if (this.length + more <= this.bytes.length) return this.bytes;
+    return this.length + more <= this.bytes.length ? this.bytes : this.#grow(more);
+  }
+
+  #grow(more: number): Uint8Array {
     const grown = new Uint8Array(Math.max(this.length + more, 2 * this.bytes.length));
     grown.set(this.written);
     this.bytes = grown;
@@ -38,8 +43,9 @@ export class OtlpWriter {
     return this.length;
   }
 
-  close(start: number): void {
-    const size = this.length - start;
+  /** `following`: bytes at the end of the message that are sent behind this writer's, so that they need no copy. */
+  close(start: number, following = 0): void {
+    const size = this.length - start + following;
     if (size < 128) {
       this.bytes[start - 1] = size;
       return;
@@ -124,10 +130,11 @@ export class OtlpWriter {
     this.length += fields.length;
   }
 
-  /** A nested message that is already encoded. */
-  message(field: number, fields: Uint8Array): void {
-    this.length = this.#varint(this.open(field) - 1, fields.length);
-    this.append(fields);
+  /** A nested message that is already encoded, in fields[0..size). */
+  message(field: number, fields: Uint8Array, size = fields.length): void {
+    this.length = this.#varint(this.open(field) - 1, size);
+    copyBytes(fields, 0, size, this.#reserve(size), this.length);
+    this.length += size;
   }
 
   /** A KeyValue. A number must be whole and not negative. */

@@ -149,8 +149,8 @@ export class OtlpExporter {
     return { client, plan: client.planFor(plainPlan("otlp", cluster), host, form === "grpc") };
   }
 
-  /** The Export*ServiceRequest: all signals number these fields alike. */
-  #envelope({ resource }: Export, items: Uint8Array): Uint8Array {
+  /** The Export*ServiceRequest in two parts: all signals number these fields alike. */
+  #envelope({ resource }: Export, items: Uint8Array): Uint8Array[] {
     const writer = this.#request;
     writer.length = 0;
     const ofResource = writer.open(1);
@@ -161,10 +161,9 @@ export class OtlpExporter {
     const scope = writer.open(1);
     writer.text(1, "ironmesh");
     writer.close(scope);
-    writer.append(items);
-    writer.close(ofScope);
-    writer.close(ofResource);
-    return writer.written;
+    writer.close(ofScope, items.length);
+    writer.close(ofResource, items.length);
+    return [writer.written, items];
   }
 }
 

@@ -68,11 +68,12 @@ export class OtlpQueue {
     return this.#state === "idle";
   }
 
-  /** Copies one encoded Span, Metric or LogRecord, of at most some 256 KiB. `count`: the data points of a Metric. Never blocks or sends. */
-  add(item: Uint8Array, count = 1): void {
+  /** Copies one encoded Span, Metric or LogRecord, of at most some 256 KiB. `count`: the data points of a Metric.
+   *  `length`: where the item ends. Never blocks or sends. */
+  add(item: Uint8Array, count = 1, length = item.length): void {
     const open = this.#open;
     const before = open.length;
-    open.message(ITEMS_FIELD, item);
+    open.message(ITEMS_FIELD, item, length);
     const size = open.length - before;
     if (this.#heldBytes + size > QUEUE_BYTES_MAX || !this.#deps.claim(size)) {
       open.length = before;

@@ -144,7 +144,7 @@ export class Span implements RequestTrace {
       writer.number(3, ERROR);
       writer.close(start);
     }
-    queue.add(writer.written);
+    queue.add(writer.bytes, 1, writer.length);
     this.#deps.release(this);
   }
 
