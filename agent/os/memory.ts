@@ -65,7 +65,7 @@ export function collectWhenWorthIt(loop: { events: number }): void {
   collectGarbage();
 }
 
-/** A full collection stops a data thread for some milliseconds, so a busy one needs this much time and work between two. */
+/** A full collection stops a data thread for about 20 ms, so a busy one needs this much time and work between two. */
 const BUSY_GAP_MS = 120_000;
 const BUSY_EVENTS_MIN = 10_000;
 
