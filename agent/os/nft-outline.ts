@@ -19,6 +19,7 @@ const GET_SETS = (10 << 8) | 10;
 const NLM_F_DUMP = 0x300;
 /** A transaction came in between, so the answers may have gaps. */
 const NLM_F_DUMP_INTR = 0x10;
+const NLMSG_ERROR = 2;
 const NLMSG_DONE = 3;
 /** In that message, behind struct nlmsghdr. */
 const ERRNO_AT = 16;
@@ -45,7 +46,8 @@ export interface TableOutline {
 type Attributes = ReadonlyMap<number, Uint8Array>;
 
 /** Stays open: closing a netfilter socket waits for other programs' transactions. */
-let opened: { readonly arena: Arena; readonly fd: number } | undefined;
+let fd = -1;
+let arena: Arena | undefined;
 
 /** `table`: of family inet, in this process's network namespace. Undefined: it has no rule that matches a cgroup, or the kernel does not answer. */
 export function readCgroupTable(table: string): TableOutline | undefined {
@@ -63,6 +65,8 @@ export function readCgroupTable(table: string): TableOutline | undefined {
 function dump(type: number, table: string): readonly Attributes[] | undefined {
   for (let tries = 0; tries < TRIES_MAX; tries++) {
     const answers = ask(message(type, REQUEST | NLM_F_DUMP, INET, encode([TABLE, text(table)])));
+    // What follows a refusal is the rest of an earlier dump.
+    if (answers.some((one) => one.readUInt16LE(4) === NLMSG_ERROR)) continue;
     const last = answers.at(-1);
     const isWhole = last?.readUInt16LE(4) === NLMSG_DONE && last.readInt32LE(ERRNO_AT) === 0;
     if (!isWhole) return undefined;
@@ -76,8 +80,9 @@ function dump(type: number, table: string): readonly Attributes[] | undefined {
 /** All messages of the answer. The kernel queues each datagram of a dump within the call before it, so an empty queue is the end. */
 function ask(question: Buffer): readonly Buffer[] {
   const libc = openLibc();
-  opened ??= { arena: mapArena(ANSWER_BYTES), fd: openNetfilter(libc) };
-  const { arena, fd } = opened;
+  if (fd < 0) fd = openNetfilter(libc);
+  if (fd < 0) return [];
+  arena ??= mapArena(ANSWER_BYTES);
   arena.bytes.set(question);
   libc.send(fd, arena.base, question.length, MSG_DONTWAIT);
   const answers: Buffer[] = [];
