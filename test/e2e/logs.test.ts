@@ -95,7 +95,7 @@ test("a tap through one server covers an agent whose session is at the other", a
   expect(calls).toMatchObject([call, call]);
 });
 
-test("--callers shows calls that reach no endpoint", async () => {
+test("a tap of a service without agents shows its callers' calls that reach no endpoint", async () => {
   const { calls } = await watch("tap empty.test --failed --count 1", "http://empty.test/x");
   expect(calls).toMatchObject([{ host: "a", response_code: 503, response_flags: "UH" }]);
 });
