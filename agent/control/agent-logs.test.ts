@@ -1,5 +1,5 @@
-// Destinations of the access log, on the real file system and sockets.
-import { afterAll, expect, test } from "bun:test";
+// Destinations of the access log, on the real file system and sockets, and the level of the agent's own log.
+import { afterAll, expect, spyOn, test } from "bun:test";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import {
@@ -11,17 +11,22 @@ import {
   rmSync,
   statSync,
   symlinkSync,
+  truncateSync,
   writeFileSync,
 } from "node:fs";
 import { tmpdir } from "node:os";
+import { parseAgentOptions } from "../../cli/agent-options.ts";
+import { compileDocuments } from "../../test/support/document-mesh.ts";
 import { freePort } from "../../test/support/free-port.ts";
 import { fullTierTest } from "../../test/support/full-tier.ts";
 import { eventually } from "../../test/support/hosts.ts";
 import { VirtualClock } from "../../test/support/virtual-clock.ts";
+import { type AdminSource, answerAdmin } from "../observe/admin.ts";
 import { LineQueue } from "../observe/line-queue.ts";
 import { renderPrometheus } from "../observe/prometheus.ts";
 import { systemClock, systemTimers } from "../os/clock.ts";
 import { logFile } from "../os/log-file.ts";
+import * as streams from "../os/standard-stream.ts";
 import { syslogWriter } from "../os/syslog.ts";
 import { AgentLogs } from "./agent-logs.ts";
 
@@ -39,6 +44,90 @@ test("a file is rotated between lines, keeps a bounded number of files, and foll
   renameSync(path, `${directory}/moved`);
   await file.write("888\n");
   expect([read("a.log"), statSync(path).mode & 0o777]).toEqual(["888\n", 0o640]);
+});
+
+const provider = (rotation: string): string =>
+  `defaultProviders: { accessLogging: [a] }, extensionProviders: [{ name: a, envoyFileAccessLog: { path: a.log, ${rotation} } }]`;
+
+test.each([
+  ["accessLogFile", 50, 3, "accessLogFile: a.log"],
+  ["a provider without `rotation`", 50, 3, provider("")],
+  ["a provider with `rotation`", 2, 5, provider("rotation: { maxMegabytes: 2, maxFiles: 5 }")],
+  ["a provider with `maxMegabytes: 0`", 51, 0, provider("rotation: { maxMegabytes: 0 }")],
+])("%s, filled to %d MiB again and again, keeps %d rotated files", async (_, mib, kept, spec) => {
+  const { server } = compileDocuments(`apiVersion: ironmesh.dev/v1
+kind: MeshConfig
+metadata: { name: mesh, namespace: istio-system }
+spec: { ${spec} }`);
+  const to = server.workloads[0]?.telemetry?.accessLogs?.server[0]?.to;
+  if (to?.is !== "file") throw new Error("the log goes to no file");
+  const logDir = mkdtempSync(`${tmpdir()}/ironmesh-rotation-`);
+  using _removal = { [Symbol.dispose]: () => rmSync(logDir, { recursive: true }) };
+  const clock = new VirtualClock();
+  const logs = new AgentLogs({ logLevel: "error", logDir }, { clock, timers: clock, onLevel() {} });
+  const bytes = mib * 2 ** 20;
+  writeFileSync(`${logDir}/a.log`, "");
+  for (let i = 0; i <= kept; i++) {
+    // A sparse file, with room for the first line only.
+    truncateSync(`${logDir}/a.log`, bytes - 2);
+    logs.writeAccess("a\nb\n", 0, to);
+    await logs.flush();
+  }
+  const names = readdirSync(logDir).sort();
+  const sizes = names.map((name) => statSync(`${logDir}/${name}`).size);
+  expect(sizes).toEqual(kept === 0 ? [bytes + 2] : [2, ...Array(kept).fill(bytes)]);
+});
+
+/** The log of an agent with this command line. Its lines go to `written` in place of standard error. */
+function ownLog(...words: string[]) {
+  const written: string[] = [];
+  using _stderr = spyOn(streams, "standardStream").mockReturnValue({
+    write: (lines) => void written.push(lines),
+  });
+  const clock = new VirtualClock();
+  const announced: string[] = [];
+  const onLevel = () => void announced.push(logs.log.level);
+  const logs: AgentLogs = new AgentLogs(parseAgentOptions(words), {
+    clock,
+    timers: clock,
+    onLevel,
+  });
+  const source: Partial<AdminSource> = { setLogLevel: (...change) => logs.setLevel(...change) };
+  const put = (query: string) =>
+    answerAdmin(source as AdminSource, "PUT", `/log-level?${query}`).status;
+  const writesDebug = (): boolean => {
+    logs.log.debug("probe");
+    return written.splice(0).join().includes('"level":"debug","message":"probe"');
+  };
+  return { clock, announced, put, writesDebug };
+}
+
+test("an agent writes debug lines with --log-level debug, and none without", () => {
+  expect([ownLog("--log-level", "debug").writesDebug(), ownLog().writesDebug()]).toEqual([
+    true,
+    false,
+  ]);
+});
+
+test("a changed level returns to that of the command line after 10 minutes", () => {
+  const { clock, announced, put, writesDebug } = ownLog("--log-level", "warn");
+  expect(put("level=debug")).toBe(200);
+  clock.pass(599_999);
+  expect(writesDebug()).toBe(true);
+  clock.pass(1);
+  expect([writesDebug(), announced]).toEqual([false, ["debug", "warn"]]);
+});
+
+test("a second change of the level has its own `seconds`, and a wrong one changes nothing", () => {
+  const { clock, announced, put } = ownLog();
+  put("level=error&seconds=1");
+  put("level=debug&seconds=5");
+  const wrong = ["level=trace", ...["0", "86401", "x"].map((one) => `level=warn&seconds=${one}`)];
+  expect(wrong.map(put)).toEqual([400, 400, 400, 400]);
+  clock.pass(4_999);
+  expect(announced).toEqual(["error", "debug"]);
+  clock.pass(1);
+  expect(announced).toEqual(["error", "debug", "info"]);
 });
 
 test("a link in the log directory leads no line into another file, and the loss is counted", async () => {

@@ -127,7 +127,7 @@ class FakeThread implements ThreadHandle {
 
 const NO_NAMES: DataThreadsDeps["names"] = { used() {}, hear() {}, told: [], wanted: [] };
 
-function start(count: number, names = NO_NAMES, growth?: Growth) {
+function start(count: number, names = NO_NAMES, growth?: Growth, log = SILENT_LOG) {
   const spawned: FakeThread[] = [];
   const served: number[] = [];
   const unable: string[] = [];
@@ -137,7 +137,7 @@ function start(count: number, names = NO_NAMES, growth?: Growth) {
   /** Time in which no timer runs. */
   const later = { ms: 0 };
   const threads = new DataThreads({
-    log: SILENT_LOG,
+    log,
     names,
     issuerKeys: { wanted: () => {}, told: [] },
     clock: { nowMs: () => clock.nowMs() + later.ms },
@@ -208,6 +208,19 @@ test("redirected connections are told by all threads, and whether one of them wa
   thread(1).events.onMessage({ type: "redirected_calls", calls: [call] });
   clock.pass(1_000);
   expect(await some).toEqual({ calls: [call], isWhole: false });
+});
+
+test("threads that start under the level debug write debug lines, and all follow a change", () => {
+  const log = { ...SILENT_LOG, isDebug: true };
+  const { threads, spawned } = start(2, NO_NAMES, undefined, log);
+  for (const isDebug of [false, true]) {
+    log.isDebug = isDebug;
+    threads.followLogLevel();
+  }
+  const switches = ({ told }: FakeThread) =>
+    told.flatMap((m) => (m.type === "debug" ? m.isOn : []));
+  expect(spawned.map(switches)).toEqual(Array(2).fill([true, false, true]));
+  expect(start(1).spawned.map(switches)).toEqual([[]]);
 });
 
 test("a replacement gets the keys and the last snapshot, and the death of a thread leaves the others alone", () => {

@@ -142,6 +142,28 @@ test("a session says hello with what it runs, and acks what it takes", async () 
   expect(world.last.said[0]).toMatchObject({ epoch: 1, version: 4, units: [MESH.hash] });
 });
 
+test("the debug log has each message of the server, and each version with its compile time", async () => {
+  using debug = spyOn(SILENT_LOG, "debug");
+  const accept = world.plane.accept.bind(world.plane);
+  world.plane.accept = (...version) => {
+    world.clock.pass(7);
+    return accept(...version);
+  };
+  world.last.events.onOpen();
+  await world.hear({ type: "units", units: [MESH] });
+  await world.hearManifest(4, [MESH.hash]);
+  await world.hearManifest(5, []);
+  const heard = (type: string) =>
+    ["message from the config server", { type, chars: expect.any(Number) }] as const;
+  expect<unknown>(debug.mock.calls).toEqual([
+    heard("units"),
+    heard("manifest"),
+    ["version compiled", { version: 4, newUnits: 1, isAccepted: true, ms: 7 }],
+    heard("manifest"),
+    ["version compiled", { version: 5, newUnits: 0, isAccepted: false, ms: 7 }],
+  ]);
+});
+
 test("what a refused version brought is not counted as known", async () => {
   world.last.events.onOpen();
   // A version without the mesh's settings is refused, whatever else came.

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
-import { hostRunner } from "./runner.ts";
+import { SILENT_LOG } from "../../base/log.ts";
+import { hostRunner, loggedRunner } from "./runner.ts";
 
 test("a program that opens its input by name, as old nft does, can do so", async () => {
   const old = [
@@ -11,4 +12,16 @@ test("a program that opens its input by name, as old nft does, can do so", async
   for (const text of ["one", "another"])
     expect(await runner.run(old, text)).toEqual({ code: 3, stdout: text, stderr: "" });
   expect(await runner.run(["true"])).toEqual({ code: 0, stdout: "", stderr: "" });
+});
+
+test("the debug log has a firewall program's command, exit code and complaint, and not its input", async () => {
+  const lines: unknown[] = [];
+  const runner = loggedRunner(hostRunner(), {
+    ...SILENT_LOG,
+    debug: (...line) => lines.push(line),
+  });
+  const ran = await runner.run(["sh", "-c", "cat; echo no >&2; exit 3"], "rules");
+  expect(ran).toEqual({ code: 3, stdout: "rules", stderr: "no\n" });
+  const fields = { command: "sh -c cat; echo no >&2; exit 3", code: 3, stderr: "no\n" };
+  expect(lines).toEqual([["firewall program ran", { ...fields, ms: expect.any(Number) }]]);
 });

@@ -1,0 +1,31 @@
+import { expect, test } from "bun:test";
+import { VirtualClock } from "../../test/support/virtual-clock.ts";
+import type { FromThread } from "../control/thread-messages.ts";
+import type { Loop } from "../os/loop.ts";
+import { ThreadLogs } from "./thread-logs.ts";
+
+test("after a burst of 100, a thread writes a debug message 20 times a second and counts the rest", () => {
+  const clock = new VirtualClock();
+  const told: FromThread[] = [];
+  const { log } = new ThreadLogs("off", {
+    loop: clock as unknown as Loop,
+    tell: (message) => told.push(message),
+    fail() {},
+  });
+  const line = (message: string, suppressed?: number): FromThread => ({
+    ...{ type: "log", level: "debug", message },
+    fields: { from: "a", suppressed },
+  });
+  const write = (message: string): void => log.debug(message, { from: "a" });
+  for (let i = 0; i < 100; i++) write("busy");
+  expect(told.splice(0)).toEqual(Array(100).fill(line("busy")));
+  for (let i = 0; i < 100; i++) {
+    clock.pass(10);
+    write("busy");
+  }
+  expect(told.splice(0)).toEqual(Array(20).fill(line("busy", 4)));
+  for (const message of ["busy", "rare"]) write(message);
+  clock.pass(1_000);
+  for (const message of ["busy", "busy"]) write(message);
+  expect(told).toEqual([line("rare"), line("busy", 1), line("busy")]);
+});
