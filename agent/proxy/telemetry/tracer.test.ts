@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { Http2End } from "../../../test/support/http2-end.ts";
 import {
   providerDocuments,
   sampling,
@@ -207,6 +208,60 @@ test("a gRPC status is the client's error, and the server's only if it blames th
     return `${client?.tags["rpc.grpc.status_code"]} ${client?.status?.code} ${server?.status?.code}`;
   });
   expect(errors).toEqual(["0 undefined undefined", "5 2 undefined", "13 2 2"]);
+});
+
+const GRPC_WORKLOAD = `---
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: api }
+spec:
+  hosts: [server-vm]
+  serviceAccount: server
+  process: { user: api }
+  services: [{ name: api, ports: [{ port: 9090, protocol: GRPC }] }]
+`;
+
+test("the spans of a gRPC call over HTTP/2 last until its trailers, and have their status", () => {
+  const mesh = new TracedMesh(sampling(0) + GRPC_WORKLOAD);
+  const [caller, app] = [new Http2End("client"), new Http2End("server")];
+  mesh.server.network.listen(9090, (stream) => app.attach(stream));
+  caller.attach(mesh.open("api.default.mesh", 9090, caller));
+  const grpc = { "content-type": "application/grpc" };
+  const request = Object.entries({
+    ...{ ":method": "POST", ":scheme": "http", ":path": "/pkg.Api/Get", ":authority": "api" },
+    ...{ ...grpc, te: "trailers", traceparent: `00-${TRACE}-${PARENT}-01` },
+  });
+  const outcomes = [13, 0, 5].map((status, i) => {
+    const stream = 2 * i + 1;
+    caller.headers(stream, request, false);
+    caller.data(stream, "\0\0\0\0\x02hi", true);
+    mesh.clock.pass(50);
+    app.headers(stream, Object.entries({ ":status": "200", ...grpc }), false);
+    app.data(stream, "\0\0\0\0\x01x");
+    mesh.clock.pass(250);
+    app.headers(stream, [["grpc-status", `${status}`]]);
+    mesh.clock.pass(1_500);
+    expect(caller.take().at(-1)).toBe(`HEADERS ${stream} grpc-status=${status} END`);
+    expect(mesh.spans).toHaveLength(2);
+    const { client, server } = mesh.take();
+    expect([client?.parentSpanId, server?.parentSpanId]).toEqual([PARENT, client?.spanId]);
+    expect(app.take().join()).toContain(`traceparent=00-${TRACE}-${server?.spanId}-01`);
+    return [client, server].map((span) => {
+      const { startTimeUnixNano = 0, endTimeUnixNano = 0, tags = {} } = span ?? {};
+      const ms = Number(BigInt(endTimeUnixNano) - BigInt(startTimeUnixNano)) / 1e6;
+      expect(ms).toBeWithin(250, 350);
+      expect(tags).toMatchObject({ "url.path": "/pkg.Api/Get", "http.response.status_code": 200 });
+      return [tags["rpc.grpc.status_code"], span?.status?.code, tags["error.type"]]
+        .join(" ")
+        .trim();
+    });
+  });
+  expect(outcomes).toEqual([
+    ["13 2 grpc_13", "13 2 grpc_13"],
+    ["0", "0"],
+    ["5 2 grpc_5", "5"],
+  ]);
+  expect(mesh.bugs).toEqual([]);
 });
 
 test("the tries of a request share one span, and a held request's span includes its wait", () => {
