@@ -75,7 +75,11 @@ export async function traffic(
       `${host.name} is current`,
       () => isCurrent(host, changes.version),
       CURRENT_MAX_MS,
-    );
+    ).catch(async (cause: unknown) => {
+      const { version, server } = (await host.status()) ?? {};
+      const state = `has version ${version} of ${changes.version}, ${JSON.stringify(server)}`;
+      throw new Error([`${cause}`, state, ...host.troubles.slice(-10)].join("\n"));
+    });
   const figures = await figuresOf(hosts, changes);
   await stop();
   return figures;
