@@ -1,6 +1,7 @@
 // The keyboard among the graph's cards. Arrows along the calls go to the next rank, and the others stay in the rank.
 // So the arrows reach every card.
-import type { Layout, Point } from "./layout.ts";
+import type { Point } from "./edge-route.ts";
+import type { Layout } from "./layout.ts";
 
 const DIRECTIONS = new Map<string, Point>([
   ["ArrowLeft", { x: -1, y: 0 }],

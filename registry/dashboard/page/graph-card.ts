@@ -1,10 +1,11 @@
 // One node of the drawing: a button with its name, and a line of figures.
 import type { NodeView } from "../../../agent/api/edges.ts";
 import { setAttribute, setText, svg } from "./dom.ts";
+import type { Point } from "./edge-route.ts";
 import { counted, HEALTH_WORDS, nameOf, rateText, shortenedName } from "./format.ts";
 import { figuresText } from "./graph-edge.ts";
 import { GROUP } from "./graph-scope.ts";
-import { type Layout, NAME_CHARS_MAX, type Point } from "./layout.ts";
+import { type Layout, NAME_CHARS_MAX } from "./layout.ts";
 
 export interface DrawnNode {
   readonly element: SVGGElement;

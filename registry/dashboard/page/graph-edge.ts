@@ -1,6 +1,7 @@
 // One edge of the drawing: its line, and a label with its figures.
 import type { EdgeView, Figures } from "../../../agent/api/edges.ts";
 import { setAttribute, setText, svg } from "./dom.ts";
+import { type Line, pathOf } from "./edge-route.ts";
 import {
   isQuiet,
   LOCK_WORDS,
@@ -11,7 +12,7 @@ import {
   shortened,
   successText,
 } from "./format.ts";
-import { type Layout, PILL, type Point, pathThrough } from "./layout.ts";
+import { type Layout, PILL } from "./layout.ts";
 import { lock } from "./lock.ts";
 
 export interface DrawnEdge {
@@ -23,7 +24,7 @@ export interface DrawnEdge {
 export function drawEdge(edge: EdgeView, layout: Layout): DrawnEdge | undefined {
   const placed = layout.edges.get(edge.id);
   if (placed === undefined) return undefined;
-  const path = pathThrough(placed.points);
+  const path = pathOf(placed.line);
   const stroke = svg("path", { class: "stroke", d: path });
   const title = svg("title");
   const line = svg(
@@ -31,7 +32,7 @@ export function drawEdge(edge: EdgeView, layout: Layout): DrawnEdge | undefined 
     { class: "line" },
     svg("path", { class: "reach", d: path }),
     stroke,
-    svg("path", { class: "head", d: headAt(placed.points) }),
+    svg("path", { class: "head", d: headAt(placed.line) }),
   );
   const words = svg("text", { x: 12, y: 4, "text-anchor": "middle" });
   const { width, height } = PILL;
@@ -90,9 +91,9 @@ const thickness = ({ figures }: EdgeView): number => {
 };
 
 /** An arrow's head where the line ends. */
-function headAt(points: readonly Point[]): string {
-  const end = points.at(-1);
-  const before = points.at(-2);
+function headAt(line: Line): string {
+  const end = line.at(-1);
+  const before = line.at(-2);
   if (end === undefined || before === undefined) return "";
   const angle = Math.atan2(end.y - before.y, end.x - before.x);
   const corner = (turn: number): string =>

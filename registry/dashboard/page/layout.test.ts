@@ -1,7 +1,10 @@
 // The layout without a browser: places of services, whatever the order they are told in.
 import { describe, expect, test } from "bun:test";
+import fc from "fast-check";
 import type { EdgeView, GraphView, NodeView } from "../../../agent/api/edges.ts";
-import { LABELLED_EDGES_MAX, layoutOf, NODE, PILL, shapeOf } from "./layout.ts";
+import type { Line, Point, Size } from "./edge-route.ts";
+import { scoped } from "./graph-scope.ts";
+import { LABELLED_EDGES_MAX, type Layout, layoutOf, NODE, PILL, shapeOf } from "./layout.ts";
 
 const figures = {
   requests: 0,
@@ -47,6 +50,127 @@ const graph = (ids: readonly string[], edges: readonly EdgeView[]): GraphView =>
 });
 const STAGE = { width: 1000, height: 700 };
 
+const STAGES = [
+  STAGE,
+  { width: 375, height: 400 },
+  { width: 9_000, height: 900 },
+  { width: 2_000, height: 9_000 },
+];
+
+/** From texts like `a>b`. The first word of a name is its namespace. */
+function graphOf(calls: readonly string[]): GraphView {
+  const edges = calls.map((call) => edge(...(call.split(">") as [string, string, "tcp"?])));
+  const ids = new Set(edges.flatMap(({ source, destination }) => [source, destination]));
+  const nodes = [...ids].map((id) => ({ ...node(id), namespace: id.split("-")[0] ?? "" }));
+  return { ...graph([], edges), nodes };
+}
+
+/** Points of the drawn curves, at most 3 pixels apart. */
+function pointsOn(line: Line): Point[] {
+  const points: Point[] = [];
+  for (let i = 0; i + 3 < line.length; i += 3) {
+    const [a, b, c, d] = line.slice(i, i + 4) as [Point, Point, Point, Point];
+    const steps = Math.ceil(Math.hypot(d.x - a.x, d.y - a.y));
+    for (let step = 0; step <= steps; step++) {
+      const [t, u] = [step / steps, 1 - step / steps];
+      const at = (k: "x" | "y") =>
+        u * u * u * a[k] + 3 * u * t * (u * b[k] + t * c[k]) + t * t * t * d[k];
+      points.push({ x: at("x"), y: at("y") });
+    }
+  }
+  return points;
+}
+
+/** From the border of a box. Negative: inside. */
+const distance = (point: Point, centre: Point, { width, height }: Size): number =>
+  Math.max(Math.abs(point.x - centre.x) - width / 2, Math.abs(point.y - centre.y) - height / 2);
+
+/** Lines that touch another card or label, or that miss their own. */
+function faultsOf({ nodes, edges, card, isCrowded }: Layout, calls: readonly EdgeView[]): string[] {
+  // A group's pile juts out by 5 pixels. In a crowd, labels have no room of their own.
+  const boxes = [
+    ...[...nodes].map(([id, at]) => ({ id, at, size: card, gap: 7 })),
+    ...[...(isCrowded ? [] : edges)].map(([id, one]) => ({
+      id,
+      at: one.label,
+      size: PILL,
+      gap: 3,
+    })),
+  ];
+  return calls.flatMap(({ id, source, destination }) => {
+    const { line, label } = edges.get(id) as { line: Line; label: Point };
+    const points = pointsOn(line);
+    const [xs, ys] = [line.map(({ x }) => x), line.map(({ y }) => y)];
+    const [left, right] = [Math.min(...xs), Math.max(...xs)];
+    const [top, bottom] = [Math.min(...ys), Math.max(...ys)];
+    const touched = boxes.filter(({ id: other, at, size, gap }) => {
+      const nearest = {
+        x: Math.max(left, Math.min(right, at.x)),
+        y: Math.max(top, Math.min(bottom, at.y)),
+      };
+      // A card's second call to itself passes the label of its first.
+      const isOwn =
+        source === destination ? other.startsWith(`${source}>${source}>`) : other === id;
+      if (isOwn || distance(nearest, at, size) >= gap) return false;
+      const least = other === source || other === destination ? -0.1 : gap;
+      return points.some((point) => distance(point, at, size) < least);
+    });
+    const endsAt = (i: number, end: string): boolean =>
+      Math.abs(distance(line.at(i) as Point, nodes.get(end) as Point, card)) < 0.1;
+    const hasLabel = points.some(({ x, y }) => Math.hypot(x - label.x, y - label.y) < 6);
+    return [
+      ...touched.map((box) => `${id} touches ${box.id}`),
+      ...(endsAt(0, source) && endsAt(-1, destination) ? [] : [`${id} misses its cards`]),
+      ...(hasLabel ? [] : [`${id} misses its label`]),
+    ];
+  });
+}
+
+const SHOP = "web>cart web>catalog web>payments cart>catalog cart>orders orders>payments";
+/** 12 namespaces of 25 services, as in test/support/showcase.ts. */
+const COMPANY = Array.from({ length: 12 }, (_, t) => [
+  ...Array.from({ length: 24 }, (_, i) => `t${t}-${i >> 2}>t${t}-${i + 1}`),
+  ...[2 * t + 1, 2 * t + 2, t % 3 === 2 ? t + 1 : 12].flatMap((other, i) =>
+    other < 12 ? `t${t}-${i + 1}>t${other}-0` : [],
+  ),
+]).flat();
+
+describe("a line joins its own cards, and passes behind no other card or label", () => {
+  const faultsOn = (view: GraphView, stages = STAGES): string[] =>
+    stages.flatMap((stage) => faultsOf(layoutOf(view, stage), view.edges));
+
+  test("in a shop", () => expect(faultsOn(graphOf(SHOP.split(" ")))).toEqual([]));
+
+  test("with circles, two protocols and calls to oneself", () => {
+    const calls = "a>b a>b>tcp b>a a>c a>d b>b b>b>tcp c>c c>e e>a d>e".split(" ");
+    expect(faultsOn(graphOf(calls))).toEqual([]);
+  });
+
+  test.each([
+    ["as groups", {}, STAGES],
+    ["with one group open", { open: "t2" }, STAGES.slice(0, 2)],
+    ["without groups", { group: "none" }, [STAGE]],
+  ])(
+    "among 300 services %s",
+    (_, scope, stages) => {
+      expect(faultsOn(scoped(graphOf(COMPANY), scope).drawn, stages)).toEqual([]);
+    },
+    30_000,
+  );
+
+  test("in any small graph", () => {
+    const name = fc.constantFrom(..."abcdefgh");
+    const call = fc.tuple(name, name, fc.constantFrom("http", "tcp")).map((all) => all.join(">"));
+    const calls = fc.uniqueArray(call, { minLength: 1, maxLength: 14, size: "max" });
+    fc.assert(
+      fc.property(calls, fc.constantFrom(...STAGES), (some, stage) => {
+        expect(faultsOn(graphOf(some), [stage])).toEqual([]);
+      }),
+      { numRuns: 30 },
+    );
+  }, 30_000);
+});
+
 describe("the layout", () => {
   test("is the same whatever the order in which services and edges are told", () => {
     const ids = ["a", "b", "c", "d"];
@@ -88,6 +212,15 @@ describe("the layout", () => {
       }
   });
 
+  test("puts the labels of a caller in the order of its callees, so that its lines do not cross", () => {
+    const { nodes, edges } = layoutOf(graphOf(SHOP.split(" ")), STAGE);
+    const isLeft = (a?: Point, b?: Point): boolean => (a?.x ?? 0) < (b?.x ?? 0);
+    const labelTo = (callee: string) => edges.get(`cart>${callee}>http`)?.label;
+    expect(isLeft(labelTo("catalog"), labelTo("orders"))).toBe(
+      isLeft(nodes.get("catalog"), nodes.get("orders")),
+    );
+  });
+
   test("lists what no edge touches, and draws circles and calls to oneself", () => {
     const { nodes, edges, quiet } = layoutOf(
       graph(["a", "b", "alone"], [edge("a", "b"), edge("b", "a"), edge("a", "a")]),
@@ -95,7 +228,7 @@ describe("the layout", () => {
     );
     expect(quiet.map(({ id }) => id)).toEqual(["alone"]);
     expect([...nodes.keys()]).toEqual(["a", "b"]);
-    for (const { points } of edges.values()) expect(points.length).toBeGreaterThan(1);
+    for (const { line } of edges.values()) expect(line.length).toBeGreaterThan(1);
   });
 
   test("holds a hundred services with hundreds of edges", () => {
@@ -104,7 +237,9 @@ describe("the layout", () => {
       [13, 29, 41].flatMap((step) => (i + step < 100 ? [edge(id, `s${i + step}`)] : [])),
     );
     expect(edges.length).toBeGreaterThan(LABELLED_EDGES_MAX);
-    expect(layoutOf(graph(ids, edges), STAGE).nodes.size).toBe(100);
+    const layout = layoutOf(graph(ids, edges), STAGE);
+    expect(layout.nodes.size).toBe(100);
+    expect(faultsOf(layout, edges)).toEqual([]);
   }, 30_000);
 
   test("changes only when services or edges come or go", () => {

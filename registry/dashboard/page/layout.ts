@@ -1,7 +1,8 @@
 // Where nodes, edges and their labels stand: dagre decides. Callers stand above, or to the left of, what they call, whichever is
 // drawn larger.
 import { layout as arrange, Graph } from "@dagrejs/dagre";
-import type { GraphView, NodeView } from "../../../agent/api/edges.ts";
+import type { EdgeView, GraphView, NodeView } from "../../../agent/api/edges.ts";
+import { EdgeRoutes, type Line, type Point, type Size } from "./edge-route.ts";
 import { nameOf } from "./format.ts";
 import { GROUP } from "./graph-scope.ts";
 
@@ -10,21 +11,13 @@ export const PILL = { width: 170, height: 24 } as const;
 /** Above this, labels of edges that are well are hidden until asked for, and get no room of their own. */
 export const LABELLED_EDGES_MAX = 40;
 const MARGIN = 24;
+/** In a crowd, the room for a call to oneself. */
+const LOOP = { width: 16, height: 16 } as const;
 /** Below this zoom the figures on cards and labels are too small to read. */
 const LABELLED_ZOOM_MIN = 0.55;
 export const NAME_CHARS_MAX = 20;
 /** A narrower stage is a phone's. */
 export const NARROW_WIDTH = 600;
-
-export interface Point {
-  readonly x: number;
-  readonly y: number;
-}
-
-interface Size {
-  readonly width: number;
-  readonly height: number;
-}
 
 export interface Layout {
   readonly width: number;
@@ -35,7 +28,7 @@ export interface Layout {
   readonly card: Size;
   /** Centres. */
   readonly nodes: ReadonlyMap<string, Point>;
-  readonly edges: ReadonlyMap<string, { readonly points: readonly Point[]; readonly label: Point }>;
+  readonly edges: ReadonlyMap<string, { readonly line: Line; readonly label: Point }>;
   /** Services that no edge touches: listed, not drawn. */
   readonly quiet: readonly NodeView[];
 }
@@ -78,32 +71,71 @@ function layoutTowards(rankdir: Layout["rankdir"], view: GraphView, crowdedGap?:
     ranker: edges.length > LABELLED_EDGES_MAX ? "longest-path" : "network-simplex",
     nodesep: isCrowded ? 12 : 30,
     edgesep: isCrowded ? 8 : 22,
-    ranksep: crowdedGap ?? 40,
+    ranksep: crowdedGap ?? 64,
     marginx: MARGIN,
     marginy: MARGIN,
   });
   for (const { id } of nodes) if (touched.has(id)) graph.setNode(id, { ...card });
-  const label = isCrowded ? {} : { ...PILL, labelpos: "c" };
-  for (const { id, source, destination } of edges) {
-    graph.setEdge(source, destination, { ...label }, id);
-  }
-  arrange(graph);
+  for (const edge of edges)
+    graph.setEdge(edge.source, edge.destination, roomOf(edge, isCrowded), edge.id);
+  arrange(graph, { customOrder: untangle });
   const { width = 0, height = 0 } = graph.graph() as { width?: number; height?: number };
   return {
     width,
     height,
     ...{ rankdir, isCrowded, card },
     nodes: new Map(graph.nodes().map((id) => [id, pointOf(graph.node(id))])),
-    edges: new Map(
-      graph.edges().map((edge) => {
-        const placed = graph.edge(edge) as { points: Point[]; x?: number; y?: number };
-        const middle = placed.points[Math.floor(placed.points.length / 2)] ?? { x: 0, y: 0 };
-        const at = placed.x === undefined ? middle : { x: placed.x, y: placed.y ?? 0 };
-        return [edge.name ?? "", { points: placed.points, label: at }];
-      }),
-    ),
+    edges: edgesOf(graph, { rankdir, isCrowded, card }),
     quiet: nodes.filter(({ id }) => !touched.has(id)),
   };
+}
+
+/** The room that dagre keeps free in the middle of an edge. */
+function roomOf({ source, destination }: EdgeView, isCrowded: boolean): object {
+  if (isCrowded && source !== destination) return {};
+  return { ...(isCrowded ? LOOP : PILL), labelpos: "c" };
+}
+
+/** dagre's order, and then the labels between two ranks of cards in the order of their ends. dagre leaves needless crossings there. */
+function untangle(graph: Graph, order: (graph: Graph, options: object) => void): void {
+  order(graph, {});
+  const placeOf = (id = "") => graph.node(id) as { rank: number; order: number; dummy?: string };
+  for (const rank of Map.groupBy(graph.nodes(), (id) => placeOf(id).rank).values()) {
+    if (!rank.every((id) => placeOf(id).dummy)) continue;
+    const sorted = rank
+      .map((id) => ({
+        place: placeOf(id),
+        from: placeOf(graph.predecessors(id)?.[0]).order,
+        to: placeOf(graph.successors(id)?.[0]).order,
+      }))
+      .sort((a, b) => a.from - b.from || a.to - b.to || a.place.order - b.place.order);
+    for (const [i, { place }] of sorted.entries()) place.order = i;
+  }
+}
+
+function edgesOf(
+  graph: Graph,
+  { rankdir, isCrowded, card }: Pick<Layout, "rankdir" | "isCrowded" | "card">,
+): Layout["edges"] {
+  const centreOf = (id: string): Point => pointOf(graph.node(id));
+  const labels = isCrowded ? [] : graph.edges().map((edge) => pointOf(graph.edge(edge)));
+  const routes = new EdgeRoutes(
+    rankdir,
+    { ...card, centres: graph.nodes().map(centreOf) },
+    { ...PILL, centres: labels },
+  );
+  return new Map(
+    graph.edges().map((edge) => {
+      const placed = graph.edge(edge) as { points: Point[]; x?: number };
+      const through = placed.points.slice(1, -1);
+      const label = pointOf(placed.x === undefined ? through[through.length >> 1] : placed);
+      const line =
+        edge.v === edge.w
+          ? routes.loop(centreOf(edge.v), label)
+          : routes.between(centreOf(edge.v), through, centreOf(edge.w));
+      return [edge.name ?? "", { line, label }];
+    }),
+  );
 }
 
 const byId = (a: { readonly id: string }, b: { readonly id: string }): number =>
@@ -113,19 +145,3 @@ const pointOf = (node: unknown): Point => {
   const { x, y } = node as Point;
   return { x, y };
 };
-
-/** A smooth line through the points: a quadratic curve from middle to middle. */
-export function pathThrough(points: readonly Point[]): string {
-  const [first, ...rest] = points;
-  if (first === undefined) return "";
-  let path = `M${round(first)}`;
-  for (const [i, point] of rest.entries()) {
-    const next = rest[i + 1];
-    if (next === undefined) path += `L${round(point)}`;
-    else
-      path += `Q${round(point)} ${round({ x: (point.x + next.x) / 2, y: (point.y + next.y) / 2 })}`;
-  }
-  return path;
-}
-
-const round = ({ x, y }: Point): string => `${x.toFixed(1)},${y.toFixed(1)}`;

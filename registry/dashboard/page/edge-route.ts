@@ -1,0 +1,106 @@
+// The line of an edge. dagre gives one point in each rank, and a straight line between two of them can cut through a card.
+// So a line crosses each rank straight, in the place that dagre kept free for it, and moves sideways only between ranks.
+
+export interface Point {
+  readonly x: number;
+  readonly y: number;
+}
+
+export interface Size {
+  readonly width: number;
+  readonly height: number;
+}
+
+/** Cubic Bézier curves: the start, and then two control points and an end for each curve. */
+export type Line = readonly Point[];
+
+/** A line is straight for this long before and after a card. That is room for the arrow's head, and for a group's pile. */
+const STRAIGHT = 8;
+/** Lines keep this far from the corners of their own cards. */
+const CORNER = 10;
+/** Between the two ends of a call to oneself. */
+const LOOP_WIDTH = 24;
+
+/** Routes for ranks from top to bottom. Ranks from left to right are mirrored at the diagonal, and the result is mirrored back. */
+export class EdgeRoutes {
+  readonly #turned: (point: Point) => Point;
+  /** Half of a card's size. */
+  readonly #half: Point;
+  /** Half of a rank's height, by its centre. A rank without cards and labels has no entry. */
+  readonly #ranks = new Map<number, number>();
+
+  /** `centres`: of all cards, and of all labels that have room of their own. */
+  constructor(
+    rankdir: "LR" | "TB",
+    cards: Size & { readonly centres: readonly Point[] },
+    labels: Size & { readonly centres: readonly Point[] },
+  ) {
+    const turned = (point: Point): Point => (rankdir === "TB" ? point : { x: point.y, y: point.x });
+    const halfOf = ({ width, height }: Size): Point => turned({ x: width / 2, y: height / 2 });
+    this.#turned = turned;
+    this.#half = halfOf(cards);
+    for (const { y } of labels.centres.map(turned)) this.#ranks.set(y, halfOf(labels).y);
+    for (const { y } of cards.centres.map(turned)) this.#ranks.set(y, this.#half.y + STRAIGHT);
+  }
+
+  /** From card to card, by their centres. `through`: dagre's point in each rank between them. */
+  between(source: Point, through: readonly Point[], destination: Point): Line {
+    const [from, to] = [this.#turned(source), this.#turned(destination)];
+    const way = Math.sign(to.y - from.y);
+    const inner = through.map(this.#turned).flatMap(({ x, y }) => {
+      const half = this.#ranks.get(y);
+      return half === undefined ? { x, y } : [-half, half].map((by) => ({ x, y: y + way * by }));
+    });
+    const start = this.#port(from, inner[0] ?? to, way);
+    const end = this.#port(to, inner.at(-1) ?? from, -way);
+    return smoothed([...start, ...inner, ...end.reverse()]).map(this.#turned);
+  }
+
+  /** A call to oneself: out to its label, which dagre puts beside the card, and back. dagre's own points do not touch the card. */
+  loop(card: Point, label: Point): Line {
+    const { x, y } = this.#turned(card);
+    const side = x + this.#half.x;
+    // The curve reaches three quarters of the way to its control points.
+    const far = side + ((this.#turned(label).x - side) * 4) / 3;
+    const [top, bottom] = [y - LOOP_WIDTH / 2, y + LOOP_WIDTH / 2];
+    return [
+      { x: side, y: top },
+      { x: far, y: top },
+      { x: far, y: bottom },
+      { x: side, y: bottom },
+    ].map(this.#turned);
+  }
+
+  /** The straight piece at a card. A line that leads further aside starts further aside, so the lines of a card do not cross there. */
+  #port(card: Point, next: Point, way: number): Point[] {
+    const [aside, reach] = [next.x - card.x, this.#half.x - CORNER];
+    const x = card.x + (reach * aside) / (reach + Math.abs(aside));
+    return [0, STRAIGHT].map((by) => ({ x, y: card.y + way * (this.#half.y + by) }));
+  }
+}
+
+/** Each curve stays in the rectangle between its two points (monotone interpolation, Fritsch and Butland 1984). */
+function smoothed(points: readonly Point[]): Line {
+  const slope = (a?: Point, b?: Point): number => (a && b ? (b.x - a.x) / (b.y - a.y) : 0);
+  const slopes = points.map((point, i) => {
+    const [before, after] = [slope(points[i - 1], point), slope(point, points[i + 1])];
+    return before * after > 0 ? (2 * before * after) / (before + after) : 0;
+  });
+  return points.flatMap((to, i) => {
+    const from = points[i - 1];
+    if (from === undefined) return to;
+    const step = (to.y - from.y) / 2;
+    const y = from.y + step;
+    return [
+      { x: from.x + step * (slopes[i - 1] ?? 0), y },
+      { x: to.x - step * (slopes[i] ?? 0), y },
+      to,
+    ];
+  });
+}
+
+/** For the attribute `d` of an SVG path. */
+export function pathOf(line: Line): string {
+  const [start, ...curves] = line.map(({ x, y }) => `${x.toFixed(1)},${y.toFixed(1)}`);
+  return `M${start}C${curves.join(" ")}`;
+}
