@@ -126,12 +126,14 @@ test("a writer restores a removed secret only by undoing its own recent change",
   await mesh.apply([route("1s", "s3cret-old")]);
   await mesh.apply([route("1s", "s3cret-new")]);
   expect([await undo(), await undo("?dryRun=1")]).toEqual([403, 403]);
+  expect((await change()).notes.join()).toContain("needs the role `admin`");
   await run("meshctl delete vs orders");
   expect(await undo()).toBe(403);
   expect(JSON.stringify(await stored())).not.toContain("s3cret");
 
   await mesh.apply([route("1s")]);
   await mesh.apply([route("2s")]);
+  expect((await change()).notes.join()).not.toContain("admin");
   expect(await undo()).toBe(200);
   expect(await post("/v1/apply", { documents: [route("1s", "s3cret-own")] })).toBe(200);
   expect(await undo()).toBe(200);

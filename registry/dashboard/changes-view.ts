@@ -4,7 +4,13 @@ import { titleOf } from "../../agent/api/resource.ts";
 import type { Clock } from "../../agent/base/clock.ts";
 import { lineDiff } from "../../agent/base/line-diff.ts";
 import type { Edit } from "../push/edits.ts";
-import { type KeptChange, readChange, type Sealing, standingOf } from "../push/kept-edits.ts";
+import {
+  type KeptChange,
+  readChange,
+  revealsSecrets,
+  type Sealing,
+  standingOf,
+} from "../push/kept-edits.ts";
 import { resourceNameOf } from "../push/resource-reach.ts";
 import type { AuditRecord, MeshState, Store } from "../store/store.ts";
 import { type ChangeIndex, changeRow } from "./change-index.ts";
@@ -97,10 +103,11 @@ function diffOf({ before, after, subject }: Edit): ResourceDiff {
   };
 }
 
-function undoOf(
-  { id, edits, records }: KeptChange,
-  state: MeshState,
-): Pick<ChangePage, "undo" | "notes"> {
+const NEEDS_ADMIN =
+  "It restores hidden values, so it needs the role `admin`. The author of the change may also run it within an hour.";
+
+function undoOf(change: KeptChange, state: MeshState): Pick<ChangePage, "undo" | "notes"> {
+  const { id, edits, records } = change;
   if (edits.length === 0) {
     const reason = records.some(({ what }) => RESOURCE_LINE.test(what))
       ? "The server has not kept the resources of this change: it is too large or too old, or an older server made it. Apply your earlier files."
@@ -122,6 +129,8 @@ function undoOf(
     .map(([verb, count]) => `${verb} ${count} ${count === 1 ? "resource" : "resources"}`);
   const notes = [
     `It ${effects.join(" and ")}, and changes nothing else. Add \`--dry-run\` to check it first.`,
+    // Asked for no operator, because the note is the same for every reader.
+    ...(revealsSecrets(change, "", Number.POSITIVE_INFINITY) ? [NEEDS_ADMIN] : []),
     ...(pending.some(({ before }) => before?.kind === "Rollout")
       ? ["A restored Rollout starts again at its first step."]
       : []),
