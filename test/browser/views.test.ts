@@ -1,13 +1,16 @@
 // Every view of the navigation in a real browser: light and dark, wide and on a phone, with 5 and with 300 services.
 // Also addresses, search, keyboard, charts and the scope of the graph. Full tier, as dashboard.test.ts.
-// IRONMESH_SCREENSHOTS=DIRECTORY saves a picture of each; docs/dashboard.md shows some of them.
-import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+// IRONMESH_SCREENSHOTS=DIRECTORY saves a picture of each; `npm run docs:pictures` copies some of them to docs/.
+import { afterAll, beforeAll, describe, expect, spyOn, test } from "bun:test";
 import axe from "axe-core";
 import type { Page } from "playwright-core";
+import type { ListResponse } from "../../agent/api/operator-api.ts";
+import { SqliteStore } from "../../registry/store/sqlite.ts";
 import { type Browser, openBrowser } from "../support/browser.ts";
 import { company, type Showcase, shop } from "../support/showcase.ts";
 
 const TIMEOUT_MS = 300_000;
+const DEAD = "https://127.0.0.1:1";
 const SCREENS = { wide: { width: 1360, height: 800 }, phone: { width: 375, height: 740 } };
 
 let showcase: Showcase;
@@ -17,6 +20,14 @@ const urlOf = (address: string): string => `${showcase.mesh.registry.url}/dashbo
 const address = (): string => decodeURIComponent(new URL(page.url()).hash);
 const cards = (): Promise<string[]> => page.locator(".cards .name").allTextContents();
 const focused = (): Promise<string | null> => page.locator(":focus").getAttribute("aria-label");
+
+/** The lines of text in the first such cell. */
+const linesOf = (cell: string): Promise<number> =>
+  page.evaluate(`{
+    const range = new Range();
+    range.selectNodeContents(document.querySelector("${cell}"));
+    new Set([...range.getClientRects()].map(({ top }) => top)).size;
+  }`);
 
 async function logIn(): Promise<void> {
   await page.fill("#token", showcase.mesh.operatorToken);
@@ -117,6 +128,28 @@ describe("5 services", () => {
   );
 
   test(
+    "a red edge leads to its recorded calls, and a refused call to the line that admits it",
+    async () => {
+      await page.goto(urlOf("#/"));
+      await page.click(".label[data-health=failing]");
+      await page.click(".detail a:text-is('Recorded calls')");
+      await page.waitForSelector("tbody tr:has-text('POST /charges'):has-text('503 UF')");
+      expect(await page.innerText(".subject h2 a")).toBe("orders.default → payments.default");
+      expect(await linesOf("tbody td[data-title=Ended]")).toBe(1);
+      const faults = await faultsOf("5-recording");
+      await page.click("nav a:text-is('Refused')");
+      await page.waitForSelector("a:text-is('What would admit it')");
+      expect([await linesOf("tbody th"), await linesOf("tbody td[data-title=Last]")]).toEqual([
+        1, 1,
+      ]);
+      await page.click("tbody tr:has-text('POST /receipts/') a");
+      expect(await page.innerText(".admit pre")).toContain("mesh.test/ns/default/sa/web");
+      expect([...faults, ...(await faultsOf("5-refusal"))]).toEqual([]);
+    },
+    TIMEOUT_MS,
+  );
+
+  test(
     "a broken link gets an explanation or the default",
     async () => {
       await page.goto(urlOf("#/__proto__?%E0%A4%A"));
@@ -208,12 +241,33 @@ describe("5 services", () => {
   );
 
   test(
+    "a server that does not answer is named in each view that lacks its data",
+    async () => {
+      const board = spyOn(SqliteStore.prototype, "exchange");
+      board.mockImplementation(async (_, topic) => (topic === "servers" ? [`["${DEAD}"]`] : []));
+      try {
+        for (const path of ["", "traffic", "hosts", "recordings", "refused"]) {
+          await page.goto(urlOf(`#/${path}`));
+          const notice = page.getByText(`Data of the config server ${DEAD} is missing`);
+          // Below a chart or a long table, the reader would miss it.
+          expect((await notice.boundingBox())?.y).toBeLessThan(300);
+          if (path === "") expect(await faultsOf("5-missing-server")).toEqual([]);
+        }
+      } finally {
+        board.mockRestore();
+      }
+    },
+    TIMEOUT_MS,
+  );
+
+  test(
     "a pause holds the figures, and a blocked WebSocket is named",
     async () => {
       await page.goto(urlOf("#/traffic"));
       await page.click("[aria-label='Pause updates']");
       await showcase.mesh.declare("shop-1", "late");
-      await page.waitForSelector(".version:text-is(', version 4')");
+      const { version } = (await showcase.mesh.ask<ListResponse>("GET", "/v1/resources")).body;
+      await page.waitForSelector(`.version:text-is(', version ${version}')`);
       const late = page.locator("tbody a:text-is('late')");
       expect(await late.count()).toBe(0);
       await page.click("[aria-label='Pause updates']");

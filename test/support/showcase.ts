@@ -1,6 +1,10 @@
 // Two meshes for the browser tests and the documentation's pictures: a shop of 5 services, and a company of 300.
 // The server is real; the traffic is made up and reported over real sessions.
+import { type DecisionRecord, hostTag } from "../../agent/api/decisions.ts";
 import { EDGE_REPORT_INTERVAL_MS, type EdgeSample } from "../../agent/api/edges.ts";
+import { edgeKeyOf, type FailedCall, type Recall } from "../../agent/api/recordings.ts";
+import type { ServerMessage } from "../../agent/api/session.ts";
+import { SPEAKS_WATCHES } from "../../agent/api/watches.ts";
 import { ReportingMesh, sample, TRUST_DOMAIN } from "./reporting-mesh.ts";
 
 const MINUTE_MS = 60_000;
@@ -63,8 +67,19 @@ async function start(calls: readonly Call[], minutes: number): Promise<Showcase>
   const names = [...new Set(calls.flatMap(({ from, to }) => [from, to]))];
   await mesh.apply([...names.map(workloadOf), ...policiesOf(calls)]);
   const hosts = Map.groupBy(names, hostOf);
-  for (const [i, [host, own]] of [...hosts].entries())
-    await mesh.join(host, `10.0.0.${i + 1}`, ...own);
+  for (const [i, [host, own]] of [...hosts].entries()) {
+    await mesh.joinAs(host, `10.0.0.${i + 1}`, { speaks: [SPEAKS_WATCHES] }, ...own);
+    const agent = mesh.agent(host);
+    agent.socket.on("message", (data) => {
+      const message = JSON.parse(String(data)) as ServerMessage;
+      if (message.type !== "watch") return;
+      const nowMs = Date.now() + minutes * MINUTE_MS;
+      const found = recalled(message.watch as Recall, calls, names, host, nowMs);
+      const rest = { skipped: 0, isNew: false, isLogged: false, unseenConnections: 0 };
+      const answer = { ...rest, lines: found.map((one) => JSON.stringify(one)) };
+      agent.say({ type: "watch", turn: message.turn, answer });
+    });
+  }
   const report = async (minutesAgo: number, overMs: number): Promise<void> => {
     for (const [host, own] of Map.groupBy(calls, ({ from }) => hostOf(from)))
       await mesh.tell(
@@ -112,6 +127,49 @@ function policiesOf(calls: readonly Call[]) {
       metadata: { name: `to-${app}`, namespace },
       spec: { selector: { matchLabels: { app } }, rules: [{ from: [{ source: { principals } }] }] },
     };
+  });
+}
+
+/** The last path is long and has no place for a line break. */
+const PATHS = ["/charges", "/refunds/8841", `/receipts/${"5f0c1d9e".repeat(12)}`];
+
+/** A host's answer to the flight recorder: three calls for each troubled edge. `names`: all workloads, in the order of their ports. */
+function recalled(
+  { kind, edge }: Recall,
+  calls: readonly Call[],
+  names: readonly string[],
+  host: string,
+  nowMs: number,
+): (FailedCall | DecisionRecord)[] {
+  return calls.flatMap((call, c) => {
+    const { source, destination, service } = sampleOf(call, 0, 0);
+    const isRefused = call.trouble === "refused";
+    const isAsked =
+      kind === "refusals"
+        ? isRefused && hostOf(call.to) === host
+        : edge === edgeKeyOf("source", source, source.identity, service);
+    if (!isAsked) return [];
+    const [address, port] = ["10.0.0.1", 8_000 + names.indexOf(call.to)];
+    return PATHS.map((path, i): FailedCall | DecisionRecord => {
+      const decision: DecisionRecord = {
+        ...{ id: `${hostTag(host)}-0000${i}-${c}`, cause: "authorization", epoch: 1, version: 1 },
+        by: `${destination.namespace}/to-${destination.workload}`,
+        ...{ firstAtMs: nowMs - MINUTE_MS, lastAtMs: nowMs - 1_000 * i, times: 1_200 >> (4 * i) },
+        from: { identity: source.identity, address },
+        to: { workload: call.to, service, address, port },
+        request: { method: "POST", path, host: destination.workload, headers: [], notKept: [] },
+      };
+      if (kind === "refusals") return decision;
+      return {
+        ...{ id: `${c}-${i}`, agoMs: 1_000 * i, protocol: "http", method: "POST", path },
+        ...{ durationMs: 3 + 40 * i, endpoint: `${address}:${port}` },
+        requestId: `7d1f6c0${i}-52be-4c1a-9a37-0e6b8f4d2c91`,
+        traceId: i === 0 ? "0af7651916cd43dd8448eb211c80319c" : undefined,
+        ...(isRefused
+          ? { status: 403, flags: "-", decision }
+          : { status: 503, flags: "UF", attempts: 3 }),
+      };
+    });
   });
 }
 

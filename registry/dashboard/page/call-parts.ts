@@ -11,6 +11,10 @@ const times = new Intl.DateTimeFormat("en", {
 /** In the browser's time zone, on one line. */
 export const timeText = (atMs: number): string => times.format(atMs).replaceAll(" ", "\u00a0");
 
+/** A table breaks words anywhere, so its times need an element that stays whole. */
+export const timeCell = (atMs: number): HTMLElement =>
+  h("span", { class: "whole" }, timeText(atMs));
+
 export const twoLines = (first: Child, second: Child): HTMLElement =>
   h("span", { class: "two-lines" }, first, second && h("span", { class: "notes" }, second));
 

@@ -52,11 +52,12 @@ export class GraphTools {
   readonly #hidden = h("strong", { class: "state", "data-health": "failing" });
   readonly #all = h("a", {}, "Show the whole mesh");
   readonly #line = h("p", { class: "scope", hidden: true }, this.#shown, this.#hidden, this.#all);
+  readonly #missing = h("p", { class: "caution" });
 
   constructor() {
     const controls = [this.#filter, ...this.#choices.map(({ element }) => element)];
     const tools = h("div", { class: "tools" }, ...controls);
-    this.element = h("div", { class: "graph-tools" }, tools, this.#line);
+    this.element = h("div", { class: "graph-tools" }, tools, this.#line, this.#missing);
     this.#filter.addEventListener("input", () =>
       go(addressWith({ filter: this.#filter.value }), "replace"),
     );
@@ -87,6 +88,7 @@ export class GraphTools {
     ];
     setText(this.#shown, parts.filter(Boolean).join(" "));
     setText(this.#hidden, hidden > 0 ? `${counted(hidden, "failing edge")} hidden.` : "");
+    setText(this.#missing, graph.notes.missing?.join(" ") ?? "");
     this.#all.hidden = !isPart && focus === undefined && scope.open === undefined;
     this.#line.hidden = this.#all.hidden && groups.size + cut === 0;
   }

@@ -152,7 +152,7 @@ function hostList(): Source<HostsPage> {
       summary.replaceChildren(
         ...states.map(([text, all]) => badge(`${all.length} ${text}`, all[0]?.health ?? "")),
       );
-      return [summary, remarks(data.missing), table.show(hosts)];
+      return [summary, remarks(data.missing, "degraded"), table.show(hosts)];
     },
   };
 }

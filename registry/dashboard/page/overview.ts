@@ -157,7 +157,7 @@ function edgeRow(edge: EdgeView, name: NameOf, choose: Choose) {
 
 function notesOf({ notes }: GraphView): string {
   const { omitted, evicted, refused } = notes;
-  const parts = [...(notes.missing ?? [])];
+  const parts: string[] = [];
   if (omitted > 0)
     parts.push(
       `${omitted} requests and connections belong to edges that agents could not itemise.`,

@@ -7,7 +7,7 @@ import type {
   ShownCall,
 } from "../../../agent/api/recordings.ts";
 import { addressOf, link } from "./address.ts";
-import { facts, gapNotes, note, steady, timeText, twoLines } from "./call-parts.ts";
+import { facts, gapNotes, note, steady, timeCell, timeText, twoLines } from "./call-parts.ts";
 import { type Child, h } from "./dom.ts";
 import { msText } from "./format.ts";
 import { Table } from "./table.ts";
@@ -71,10 +71,10 @@ const listTable = () =>
       { title: "At its worst", cell: ({ problem }) => problem },
       {
         title: "Began",
-        cell: (one) => timeText(one.startedAtMs),
+        cell: (one) => timeCell(one.startedAtMs),
         sortBy: (one) => one.startedAtMs,
       },
-      { title: "Last red", cell: ({ lastRedAtMs }) => timeText(lastRedAtMs) },
+      { title: "Last red", cell: ({ lastRedAtMs }) => timeCell(lastRedAtMs) },
       { title: "State", cell: stateOf },
     ],
   });
@@ -148,7 +148,7 @@ const callTable = () =>
         sortBy: requestText,
       },
       { title: "Result", cell: resultOf, sortBy: resultText },
-      { title: "Ended", cell: ({ atMs }) => timeText(atMs), sortBy: ({ atMs }) => atMs },
+      { title: "Ended", cell: ({ atMs }) => timeCell(atMs), sortBy: ({ atMs }) => atMs },
       {
         title: "Took",
         isNumeric: true,

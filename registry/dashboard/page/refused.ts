@@ -6,7 +6,7 @@ import type {
   RefusedCall,
 } from "../../../agent/api/recordings.ts";
 import { addressOf, go, link } from "./address.ts";
-import { facts, gapNotes, note, steady, timeText, twoLines } from "./call-parts.ts";
+import { facts, gapNotes, note, steady, timeCell, timeText, twoLines } from "./call-parts.ts";
 import { type Child, h } from "./dom.ts";
 import { withCode } from "./parts.ts";
 import { Table } from "./table.ts";
@@ -21,7 +21,7 @@ export const REFUSED: ViewKind = {
   open(closed) {
     const [table, head] = [refusalTable(), steady()];
     const show = (page: RefusalsPage | RefusalPage): Child[] =>
-      "rows" in page ? [table.show(page.rows), head(coverageOf(page))] : [head(detailOf(page))];
+      "rows" in page ? [head(coverageOf(page)), table.show(page.rows)] : [head(detailOf(page))];
     const url = (params: URLSearchParams): string =>
       params.has("id")
         ? `/dashboard/refusal?id=${encodeURIComponent(params.get("id") ?? "")}`
@@ -92,7 +92,7 @@ const refusalTable = () =>
         cell: ({ times }) => times.toLocaleString("en"),
         sortBy: ({ times }) => times,
       },
-      { title: "Last", cell: (row) => timeText(row.lastAtMs), sortBy: (row) => row.lastAtMs },
+      { title: "Last", cell: (row) => timeCell(row.lastAtMs), sortBy: (row) => row.lastAtMs },
     ],
   });
 

@@ -62,7 +62,7 @@ class Traffic implements View {
   readonly #subject = h("strong", { class: "subject" });
   readonly #links = h("span", { class: "tools" });
   readonly #kept = h("p", { class: "notes kept" });
-  readonly #partial = h("p", { class: "notes" });
+  readonly #partial = h("p", { class: "caution" });
   readonly #values = valueTable();
   readonly #details = h("details", {}, h("summary", {}, "The charts as a table"));
   readonly #services = serviceTable();
@@ -132,7 +132,7 @@ class Traffic implements View {
     this.#values.show(steps.filter(isShown).reverse());
     const isOutside = params.has("from") && !isZoomed;
     setText(this.#kept, keptText(series, isOutside));
-    return [this.#grid, this.#kept, this.#partial, this.#details];
+    return [this.#partial, this.#grid, this.#kept, this.#details];
   }
 }
 
