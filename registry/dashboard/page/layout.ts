@@ -97,8 +97,8 @@ function roomOf({ source, destination }: EdgeView, isCrowded: boolean): object {
 }
 
 /** dagre's order, and then the labels between two ranks of cards in the order of their ends. dagre leaves needless crossings there. */
-function untangle(graph: Graph, order: (graph: Graph, options: object) => void): void {
-  order(graph, {});
+function untangle(graph: Graph, order: (graph: Graph) => void): void {
+  order(graph);
   const placeOf = (id = "") => graph.node(id) as { rank: number; order: number; dummy?: string };
   for (const rank of Map.groupBy(graph.nodes(), (id) => placeOf(id).rank).values()) {
     if (!rank.every((id) => placeOf(id).dummy)) continue;
