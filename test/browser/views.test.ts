@@ -17,7 +17,8 @@ let showcase: Showcase;
 let browser: Browser;
 let page: Page;
 const urlOf = (address: string): string => `${showcase.mesh.registry.url}/dashboard/${address}`;
-const address = (): string => decodeURIComponent(new URL(page.url()).hash);
+/** Read in the page, because page.url() lags behind pushState(). */
+const address = (): Promise<string> => page.evaluate("decodeURIComponent(location.hash)");
 const cards = (): Promise<string[]> => page.locator(".cards .name").allTextContents();
 const focused = (): Promise<string | null> => page.locator(":focus").getAttribute("aria-label");
 
@@ -107,7 +108,7 @@ describe("5 services", () => {
       await page.goto(urlOf("#/"));
       await page.selectOption("[aria-label='Time window']", "300");
       await page.click(".label[data-health=failing]");
-      const edge = address();
+      const edge = await address();
       expect(edge).toBe(
         "#/?window=300&edge=service/orders.default.mesh>service/payments.default.mesh>http",
       );
@@ -122,7 +123,7 @@ describe("5 services", () => {
       await logIn();
       expect(await page.innerText(".detail h2")).toBe("orders → payments");
       expect(await page.inputValue("[aria-label='Time window']")).toBe("300");
-      expect(address()).toBe(edge);
+      expect(await address()).toBe(edge);
     },
     TIMEOUT_MS,
   );
@@ -171,7 +172,7 @@ describe("5 services", () => {
       await page.keyboard.type("(.*");
       expect(await page.innerText(".results [role=status]")).toBe("Nothing found");
       await page.keyboard.press("Enter");
-      expect(address()).toBe("#/proposal");
+      expect(await address()).toBe("#/proposal");
       await page.keyboard.press("Escape");
       await page.keyboard.type(" CA");
       const names = await page.locator("[role=option] strong").allInnerTexts();
@@ -187,7 +188,7 @@ describe("5 services", () => {
         await page.fill("[role=combobox]", text);
         await page.waitForSelector("[role=option]");
         await page.keyboard.press("Enter");
-        expect(address()).toBe(opened);
+        expect(await address()).toBe(opened);
         expect(await faultsOf(`5-found-${text}`)).toEqual([]);
       }
     },
@@ -231,7 +232,7 @@ describe("5 services", () => {
       await page.mouse.down();
       await page.mouse.move(x + 0.4 * width, y + 20, { steps: 3 });
       await page.mouse.up();
-      expect(address()).toMatch(/&from=\d+&to=\d+$/);
+      expect(await address()).toMatch(/&from=\d+&to=\d+$/);
       await page.reload();
       await errors.locator(".notes:text-is('None')").waitFor();
       await page.click("summary");
@@ -244,7 +245,9 @@ describe("5 services", () => {
     "a server that does not answer is named in each view that lacks its data",
     async () => {
       const board = spyOn(SqliteStore.prototype, "exchange");
-      board.mockImplementation(async (_, topic) => (topic === "servers" ? [`["${DEAD}"]`] : []));
+      board.mockImplementation(async (_?: string, topic?: string) =>
+        topic === "servers" ? [`["${DEAD}"]`] : [],
+      );
       try {
         for (const path of ["", "traffic", "hosts", "recordings", "refused"]) {
           await page.goto(urlOf(`#/${path}`));
@@ -292,7 +295,7 @@ describe("300 services", () => {
       await page.goto(urlOf("#/"));
       expect(await cards()).toHaveLength(12);
       await page.click(".cards g[data-health=failing]");
-      expect(address()).toBe("#/?open=payments");
+      expect(await address()).toBe("#/?open=payments");
       await page.click(".cards g[data-health=failing]");
       expect(await page.innerText(".detail h2")).toBe("payments-ledger");
       await page.goBack();
@@ -334,7 +337,7 @@ describe("300 services", () => {
       await page.fill("[role=combobox]", "10.0.0.1");
       await page.waitForSelector(".results :text-is('4 found')");
       await page.keyboard.press("Enter");
-      expect(address()).toBe("#/hosts?name=web-1");
+      expect(await address()).toBe("#/hosts?name=web-1");
     },
     TIMEOUT_MS,
   );
