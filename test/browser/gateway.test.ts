@@ -15,6 +15,9 @@ interface PageWindow {
   };
 }
 
+/** A config server of an earlier test file replaces the global Response with Hono's, which Bun.serve rejects. */
+const BunResponse = (await fetch("data:,")).constructor as typeof Response;
+
 /** Tells what reached it, and echoes what WebSockets say. */
 const serveApp = (name: string, tls?: { readonly cert: string; readonly key: string }) =>
   Bun.serve({
@@ -25,7 +28,7 @@ const serveApp = (name: string, tls?: { readonly cert: string; readonly key: str
       if (server.upgrade(request)) return undefined;
       const { method, headers } = request;
       if (new URL(request.url).pathname === "/")
-        return new Response("<!doctype html><title>shop</title><link rel=icon href=data:,>", {
+        return new BunResponse("<!doctype html><title>shop</title><link rel=icon href=data:,>", {
           headers: {
             "content-type": "text/html",
             "set-cookie": `${COOKIE}; Secure; Path=/; HttpOnly`,
@@ -34,7 +37,7 @@ const serveApp = (name: string, tls?: { readonly cert: string; readonly key: str
       const bytes = (await request.arrayBuffer()).byteLength;
       const cookie = headers.get("cookie");
       const open = name === "own" ? { "access-control-allow-origin": "*" } : undefined;
-      return Response.json({ name, method, bytes, cookie }, { headers: open ?? {} });
+      return BunResponse.json({ name, method, bytes, cookie }, { headers: open ?? {} });
     },
     websocket: {
       message(socket, message) {
