@@ -210,6 +210,23 @@ describe("a shop of six services", () => {
   );
 
   test(
+    "a screen reader is told when the mesh's health changes, and not when a count does",
+    async () => {
+      const { page } = browser;
+      const spoken = () => page.locator(".bar > [role=status]").textContent();
+      expect(await spoken()).toMatch(/^(The one edge is|All \d+ edges are) well$/);
+      const failing = { failed: 240 };
+      await mesh.steady({ web: [sample("cart", "orders", failing)] });
+      await page.waitForSelector(".sentence:text-is('cart → orders is failing')");
+      expect(await spoken()).toBe("cart → orders is failing");
+      await mesh.tell("web", [sample("page", "cart", failing)]);
+      await page.waitForSelector(".sentence:text('and 1 more are failing')");
+      expect(await spoken()).toBe("cart → orders is failing");
+    },
+    TIMEOUT_MS,
+  );
+
+  test(
     "the browser asks nobody but the server, complains of nothing, and runs no script that is put in",
     async () => {
       const { page, asked, complaints } = browser;

@@ -67,6 +67,12 @@ async function look(name: string): Promise<void> {
 test("hosts: the troubled one comes first, and its address survives a reload and Back", async () => {
   await shows("the redirect rules are not applied");
   expect(await column(6)).toEqual(["not applied", "unknown", "declared, iptables"]);
+  expect(await main().locator("thead th").last().innerText()).toBe("Load / cores");
+  expect(await main().locator("tbody td:last-child").allInnerTexts()).toEqual([
+    "0.42 / 4",
+    "unknown",
+    "0.42 / 4",
+  ]);
   await look("hosts");
   await follow("vm2");
   await page.reload();
@@ -153,6 +159,7 @@ test("changes: the diff shows an update, and the shown command undoes it", async
   await follow(/^version/);
   const command = await page.getByLabel("The command that undoes this change").innerText();
   expect(await page.locator("main ins").last().textContent()).toMatch(/timeout: 9s$/);
+  await shows("It restores hidden values");
   await look("change");
   expect((await run(command)).exitCode).toBe(0);
   expect((await run("meshctl get vs orders -o yaml")).out).toMatch(
