@@ -1,4 +1,4 @@
-// The proposal of `meshctl adopt` in a real browser. Full tier, as dashboard.test.ts. IRONMESH_SCREENSHOT=FILE saves a picture.
+// The proposal of `meshctl adopt` in a real browser. Full tier, as dashboard.test.ts. IRONMESH_SCREENSHOTS=DIRECTORY saves a picture.
 import { expect, test } from "bun:test";
 import type { ProposalView } from "../../agent/api/proposal.ts";
 import { openBrowser } from "../support/browser.ts";
@@ -62,8 +62,8 @@ test("the page shows the proposal of the CLI, with its evidence, to operators on
   expect(await page.locator(".proposal").innerText()).toContain("memcached at TCP 11211");
   const { yaml } = (await mesh.ask<ProposalView>("GET", "/v1/adoption/proposal")).body;
   expect(await page.locator(".proposal pre").textContent()).toBe(yaml);
-  const path = process.env["IRONMESH_SCREENSHOT"];
-  if (path !== undefined) await page.screenshot({ path });
+  const directory = process.env["IRONMESH_SCREENSHOTS"];
+  if (directory !== undefined) await page.screenshot({ path: `${directory}/proposal.png` });
   // The page follows new observations, and shows a host's words as text.
   const listeners = [listener("nobody", "<b>idle</b>", 7000)];
   await mesh.askAs("db1", "PUT", "/v1/observation", { ...DB, listeners });
