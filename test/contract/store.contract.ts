@@ -57,7 +57,7 @@ export async function expectBoundOfKeptEdits(full: Store): Promise<void> {
   expect(await full.sealedEdits(1)).toBeDefined();
   await full.commit(change(KEPT_CHANGES_MAX + 1, { sealedEdits: "new" }));
   const kept = await Promise.all([1, 2, KEPT_CHANGES_MAX + 2].map((one) => full.sealedEdits(one)));
-  expect(kept).toEqual([undefined, expect.any(String), "new"]);
+  expect([kept[0], typeof kept[1], kept[2]]).toEqual([undefined, "string", "new"]);
   await full.close();
 }
 
