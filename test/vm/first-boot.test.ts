@@ -181,7 +181,9 @@ test.skipIf(!isHere)(
     await untilBCallsA(`http://${ADDRESS.a}:8080/`);
     const calls =
       "for i in $(seq 20); do curl -s -m 5 -o /dev/null -w '%{http_code}\\n' http://web/; done | sort -u";
-    expect(await b.sh(calls)).toBe("200");
+    const statuses = await b.sh(calls);
+    const log = await b.sh("journalctl -u ironmesh-agent -o cat -n 30");
+    expect(statuses, log).toBe("200");
   },
 );
 
