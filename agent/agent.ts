@@ -263,7 +263,7 @@ export class Agent {
       },
     });
     this.#probes = new ProbesWhenDeclared(options.execProbes, {
-      ...this.#deps,
+      ...{ ...this.#deps, hostAddresses },
       tell: async (request) =>
         (await this.#control?.client.post("/v1/readiness", request)) ??
         err({ is: "unreachable", reason: "this agent has just started" }),

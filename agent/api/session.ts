@@ -48,6 +48,8 @@ export interface AddressesResponse {
 export interface ReadinessRequest {
   readonly ready: readonly string[];
   readonly unready: readonly string[];
+  /** All that the host has, so that the server can tell it from a copy. Older agents send none. */
+  readonly addresses?: readonly string[] | undefined;
 }
 /** As many as a host has workloads. */
 export const READY_MAX = 99;

@@ -1,6 +1,6 @@
 // Shows the config server all addresses of this host. The server accepts an address when the host's certificate calls from it, so the agent calls
 // once from each. Other agents then carry traffic to every one of them.
-import { type AddressesRequest, TAKEN_MAX } from "../api/session.ts";
+import { ADDRESSES_MAX, type AddressesRequest, TAKEN_MAX } from "../api/session.ts";
 import type { Timer, Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import { readPlace } from "../base/place.ts";
@@ -45,7 +45,7 @@ export class OwnAddresses {
 
   async #look(): Promise<void> {
     const timer = this.#timer;
-    const addresses = this.#deps.hostAddresses();
+    const addresses = this.#deps.hostAddresses().slice(0, ADDRESSES_MAX);
     const taken = this.#deps
       .taken()
       .filter((place) => addresses.includes(readPlace(place).address))

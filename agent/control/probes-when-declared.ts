@@ -1,5 +1,6 @@
 // readiness.ts and ask-app.ts, loaded when a workload of this host first has a probe.
 import type { Trouble } from "../api/admin.ts";
+import { ADDRESSES_MAX } from "../api/session.ts";
 import type { Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
@@ -8,6 +9,7 @@ import type { Readiness, ReadinessDeps } from "./readiness.ts";
 export interface ProbesDeps extends Pick<ReadinessDeps, "tell"> {
   readonly timers: Timers;
   readonly log: Log;
+  hostAddresses(): readonly string[];
 }
 
 export class ProbesWhenDeclared {
@@ -49,6 +51,10 @@ export class ProbesWhenDeclared {
     const { askApp } = await import("./ask-app.ts");
     this.#loaded = new Readiness({
       ...this.#deps,
+      tell: (request) => {
+        const addresses = this.#deps.hostAddresses().slice(0, ADDRESSES_MAX);
+        return this.#deps.tell({ ...request, addresses });
+      },
       ask: (probe, timeoutMs) =>
         askApp(probe, timeoutMs, { address: this.#address, mayExec: this.#mayExec }),
     });

@@ -1,5 +1,4 @@
 // What hosts ask over HTTPS: to join, once, with a token; and certificates, again and again, with the identity they got.
-import { setTimeout } from "node:timers/promises";
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import {
@@ -18,9 +17,9 @@ import {
   TAKEN_MAX,
 } from "../../agent/api/session.ts";
 import { hostIdentity } from "../../agent/api/spiffe.ts";
-import type { Clock } from "../../agent/base/clock.ts";
+import type { Clock, Timers } from "../../agent/base/clock.ts";
 import { readPlace } from "../../agent/base/place.ts";
-import { err, type Result } from "../../agent/base/result.ts";
+import { err, ok, type Result } from "../../agent/base/result.ts";
 import { BACKDATE_MS } from "../../agent/pki/x509.ts";
 import type { IssueRefusal, Issuer } from "../ca/issuer.ts";
 import { hashOfSecret } from "../ca/secrets.ts";
@@ -36,6 +35,7 @@ import { hostOf, NOT_A_MEMBER } from "./host-of.ts";
 import type { Limits } from "./limits.ts";
 import { otherAddresses } from "./other-addresses.ts";
 import type { Bindings, Peer } from "./peer.ts";
+import { senderOfReport } from "./report-sender.ts";
 import { type Returning, type ReturningLimits, returningHost } from "./returning.ts";
 
 /** Identities of one host that are asked for at once. */
@@ -48,6 +48,7 @@ export interface AgentRoutesDeps extends ReturningLimits, JoinCheckDeps {
   readonly hub: Hub;
   readonly issuer: Issuer;
   readonly clock: Clock;
+  readonly timers: Timers;
   readonly limits: Limits;
   /** Another server of this mesh has a session of the host. */
   isElsewhere(host: string): Promise<boolean>;
@@ -68,8 +69,9 @@ const certificateBody: z.ZodType<CertificateRequest> = z.object({
   isForMetrics: z.boolean().optional(),
 });
 
+const ownAddresses = z.array(z.string().max(64)).max(ADDRESSES_MAX);
 const addressesBody: z.ZodType<AddressesRequest> = z.object({
-  addresses: z.array(z.string().max(64)).max(ADDRESSES_MAX),
+  addresses: ownAddresses,
   taken: z
     .array(z.string().regex(/^[0-9a-f.:]{2,45} [0-9]{1,5}(\/udp)?$/))
     .max(TAKEN_MAX)
@@ -82,6 +84,7 @@ const workloadNames = z
 const readinessBody: z.ZodType<ReadinessRequest> = z.object({
   ready: workloadNames,
   unready: workloadNames,
+  addresses: ownAddresses.optional(),
 });
 
 export function agentRoutes(deps: AgentRoutesDeps) {
@@ -128,24 +131,19 @@ export function agentRoutes(deps: AgentRoutesDeps) {
       return issueAll(c, deps, host.value, body.value);
     })
     .post("/v1/addresses", bounded(BODY_BYTES_MAX), async (c) => {
-      const host = await hostOf(c.env.peer, issuer.trustDomain, store);
-      if (!host.ok) return refuse(c, 401, "not_a_host", host.error, NEW_TOKEN);
-      const { name, addresses } = host.value;
+      const report = await readReport(c, deps, addressesBody);
+      if (!report.ok) return report.error;
+      const { host, body } = report.value;
+      const { name, addresses } = host;
       const { remoteAddress } = c.env;
-      if (await provesACopy(deps, host.value, remoteAddress))
-        return refuse(c, 403, "machine_is_a_copy", A_COPY, JOIN_ANEW);
-      const body = await readHostsBody(c, deps, addressesBody);
-      if (!body.ok) return body.error;
-      const others = otherAddresses(host.value, body.value.addresses, {
+      const others = otherAddresses(host, body.addresses, {
         remoteAddress,
         isHere: deps.hostAddresses().includes(remoteAddress ?? ""),
       });
       const [first = ""] = addresses;
       const own = new Set([first, ...others]);
-      const taken = (body.value.taken ?? [])
-        .filter((place) => own.has(readPlace(place).address))
-        .sort();
-      const wasTaken = host.value.taken ?? [];
+      const taken = (body.taken ?? []).filter((place) => own.has(readPlace(place).address)).sort();
+      const wasTaken = host.taken ?? [];
       if (others.join() === addresses.slice(1).join() && taken.join() === wasTaken.join())
         return c.json({ addresses } satisfies AddressesResponse);
       const waitMs = deps.limits.addresses(name, remoteAddress);
@@ -154,16 +152,13 @@ export function agentRoutes(deps: AgentRoutesDeps) {
       return unlessLost(c, stored, { addresses: [first, ...others] } satisfies AddressesResponse);
     })
     .post("/v1/readiness", bounded(BODY_BYTES_MAX), async (c) => {
-      const host = await hostOf(c.env.peer, issuer.trustDomain, store);
-      if (!host.ok) return refuse(c, 401, "not_a_host", host.error, NEW_TOKEN);
-      const { name, ready: before = [] } = host.value;
+      const report = await readReport(c, deps, readinessBody);
+      if (!report.ok) return report.error;
+      const { host, body } = report.value;
+      const { name, ready: before = [] } = host;
       const { remoteAddress } = c.env;
-      if (await provesACopy(deps, host.value, remoteAddress))
-        return refuse(c, 403, "machine_is_a_copy", A_COPY, JOIN_ANEW);
-      const body = await readHostsBody(c, deps, readinessBody);
-      if (!body.ok) return body.error;
-      const left = new Set(body.value.unready);
-      const ready = [...new Set([...before, ...body.value.ready])]
+      const left = new Set(body.unready);
+      const ready = [...new Set([...before, ...body.ready])]
         .filter((one) => !left.has(one))
         .sort()
         .slice(0, READY_MAX);
@@ -174,21 +169,24 @@ export function agentRoutes(deps: AgentRoutesDeps) {
     });
 }
 
-/** A copied machine opens its session within this time after its first report. */
-const COPY_SHOWS_MS = 3_000;
-
-/** A copy can report before its session exposes it. So a report waits if it comes from another address than the host's and its session's. */
-async function provesACopy(
-  { hub }: AgentRoutesDeps,
-  { name, addresses }: HostRecord,
-  remoteAddress: string | undefined,
-): Promise<boolean> {
-  const who = { host: name, remoteAddress };
-  if (hub.seats.isCopy(who)) return true;
-  const isKnown = addresses.includes(remoteAddress ?? "");
-  if (isKnown || hub.seats.servesElsewhere(who) === undefined) return false;
-  await setTimeout(COPY_SHOWS_MS);
-  return hub.seats.isCopy(who);
+/** Reads what a host says about itself. Refuses it unless it comes from that host's machine. */
+async function readReport<T extends Pick<ReadinessRequest, "addresses">>(
+  c: Context<{ Bindings: Bindings }>,
+  deps: AgentRoutesDeps,
+  schema: z.ZodType<T>,
+): Promise<Result<{ readonly host: HostRecord; readonly body: T }, Response>> {
+  const { peer, remoteAddress } = c.env;
+  const first = await hostOf(peer, deps.issuer.trustDomain, deps.store);
+  if (!first.ok) return err(refuse(c, 401, "not_a_host", first.error, NEW_TOKEN));
+  const body = await readBody(c, schema);
+  if (!body.ok) return body;
+  const who = { host: first.value.name, remoteAddress, ownAddresses: body.value.addresses };
+  const sender = await senderOfReport(first.value, who, { ...deps, seats: deps.hub.seats });
+  const host = await hostOf(peer, deps.issuer.trustDomain, deps.store); // Again: see readHostsBody().
+  if (!host.ok) return err(refuse(c, 401, "not_a_host", host.error, NEW_TOKEN));
+  if (sender === "copy") return err(refuse(c, 403, "machine_is_a_copy", A_COPY, JOIN_ANEW));
+  if (sender === "unproven") return err(refuse(c, 503, "unknown_address", UNPROVEN));
+  return ok({ host: host.value, body: body.value });
 }
 
 async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): Promise<Response> {
@@ -385,6 +383,7 @@ async function issueAll(
 }
 
 const A_COPY = "another machine serves as this host: this one is a copy of it";
+const UNPROVEN = "this host is known at other addresses: try again when this one is stored";
 const JOIN_ANEW = { next: "join here with a token of this machine's own: meshctl join" };
 const SET_CLOCK = {
   next: "set the clock (timedatectl set-ntp true), then join with the same token: it was not used",

@@ -217,7 +217,10 @@ export class Hub {
   refuse({ host, remoteAddress }: Claimant, first: string): void {
     const session = this.#sessions.get(host);
     if (session === undefined || session.remoteAddress !== remoteAddress) return;
-    this.seats.refuse(session, first);
+    this.seats.refuse(session, {
+      remoteAddress: first,
+      ownAddresses: this.recordOf(host)?.addresses,
+    });
     session.close(CLOSE.copy, copyReason(first));
   }
 

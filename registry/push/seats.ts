@@ -3,7 +3,7 @@
 //
 //   hello --the host has no session--------------> it gets the seat
 //         --the session that has it is silent----> it replaces that one: an agent restarted, or its network changed
-//         --that session answers a ping----------> refused as a copy; its address is remembered
+//         --that session answers a ping----------> refused as a copy; its addresses are remembered
 //         --it is a copy that was refused before-> refused without a question, and for SEAT_KEPT_MS after the original went away
 //
 // Of two machines that both answer, the one at the address that the store holds gets the seat: after a restart of this server the copy
@@ -28,6 +28,8 @@ export interface Claimant {
   readonly host: string;
   /** Undefined: loopback. */
   readonly remoteAddress: string | undefined;
+  /** Addresses that the machine says it has. */
+  readonly ownAddresses?: readonly string[] | undefined;
 }
 export interface Holder extends Claimant {
   /** As SessionSocket.answers. */
@@ -49,6 +51,8 @@ export interface SeatsDeps {
 interface Refused extends SeenAt {
   /** Monotonic. */
   readonly lastMs: number;
+  /** Its other addresses, without those that the original has too. It may call from any of them. */
+  readonly alsoAt: readonly string[];
 }
 interface Copies {
   readonly copies: Map<string, Refused>;
@@ -116,11 +120,20 @@ export class Seats {
   isCopy({ host, remoteAddress }: Claimant): boolean {
     const record = this.#records.get(host);
     if (record === undefined || remoteAddress === undefined) return false;
-    if (!record.copies.has(remoteAddress) || this.#isAtHome({ host, remoteAddress })) return false;
+    if (this.#isAtHome({ host, remoteAddress })) return false;
     const holder = this.#deps.holderOf(host);
+    const isOtherAddress = ({ alsoAt }: Refused): boolean =>
+      alsoAt.includes(remoteAddress) && holder?.ownAddresses?.includes(remoteAddress) !== true;
+    if (!record.copies.has(remoteAddress) && ![...record.copies.values()].some(isOtherAddress))
+      return false;
     if (holder !== undefined) return holder.remoteAddress !== remoteAddress;
     const { vacantSinceMs } = record;
     return vacantSinceMs !== undefined && this.#deps.clock.nowMs() - vacantSinceMs < SEAT_KEPT_MS;
+  }
+
+  /** The session that speaks for the host at this server. */
+  holderOf(host: string): Claimant | undefined {
+    return this.#deps.holderOf(host);
   }
 
   /** Where the host's session comes from, if not from where `who` does. */
@@ -138,8 +151,9 @@ export class Seats {
     return isAlive ? { at: holder.remoteAddress } : undefined;
   }
 
-  /** Another machine has the seat, here or at another server. */
-  refuse({ host, remoteAddress }: Claimant, first: string | undefined): void {
+  /** The machine `first` has the seat, here or at another server. Undefined: it is away, and keeps its seat. */
+  refuse(copy: Claimant, first: Omit<Claimant, "host"> | undefined): void {
+    const { host, remoteAddress, ownAddresses = [] } = copy;
     if (remoteAddress === undefined) return;
     const { clock, log } = this.#deps;
     const record = this.#records.get(host) ?? { copies: new Map(), vacantSinceMs: undefined };
@@ -148,7 +162,7 @@ export class Seats {
     if (before === undefined) {
       log.warn("another machine shows this host's certificate and is refused: is it a copy?", {
         host,
-        servingAt: first,
+        servingAt: first?.remoteAddress,
         refusedAt: remoteAddress,
         next: "give it an identity of its own: `meshctl join` there, with a new token",
       });
@@ -161,13 +175,16 @@ export class Seats {
       }
     }
     const sinceMs = before?.sinceMs ?? clock.wallMs();
-    record.copies.set(remoteAddress, { address: remoteAddress, sinceMs, lastMs: clock.nowMs() });
+    const originals = first?.ownAddresses;
+    const alsoAt = originals && ownAddresses.filter((one) => !originals.includes(one));
+    const seen = { address: remoteAddress, sinceMs, lastMs: clock.nowMs() };
+    record.copies.set(remoteAddress, { ...seen, alsoAt: alsoAt ?? before?.alsoAt ?? [] });
   }
 
   #atOnce(who: Claimant): Verdict | undefined {
     const holder = this.#deps.holderOf(who.host);
     if (this.isCopy(who)) {
-      this.refuse(who, holder?.remoteAddress);
+      this.refuse(who, holder);
       return "copy";
     }
     return holder === undefined ? "seated" : undefined;
@@ -183,10 +200,10 @@ export class Seats {
     const silenceMaxMs = isLost ? SILENCE_WHEN_LOST_MAX_MS : SILENCE_MAX_MS;
     if (!(await holder.answers(silenceMaxMs))) return "seated";
     if (this.#isAtHome(who) && !this.#isAtHome(holder)) {
-      this.refuse(holder, who.remoteAddress);
+      this.refuse(holder, who);
       return "seated";
     }
-    this.refuse(who, holder.remoteAddress);
+    this.refuse(who, holder);
     return "copy";
   }
 
