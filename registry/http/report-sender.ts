@@ -33,14 +33,19 @@ export async function senderOfReport(
   if (holder !== undefined) {
     const machine = machineOf(sender, holder, home);
     if (machine === "other") return "unproven";
-    if (machine === "unknown") {
-      await new Promise<void>((resolve) => timers.after(COPY_SHOWS_MS, resolve));
-      if (seats.isCopy(sender)) return "copy";
-    }
+    if (machine === "unknown" && (await provesACopy(sender, { seats, timers }))) return "copy";
     if (areAddressesPinned || addressesOf(holder, home).includes(home)) return "host";
   }
   // An agent takes a refused report to the next server, so it reaches the one with its session.
   return (await isElsewhere(host)) ? "unproven" : "host";
+}
+
+async function provesACopy(
+  sender: Claimant,
+  { seats, timers }: Pick<SenderDeps, "seats" | "timers">,
+): Promise<boolean> {
+  await new Promise<void>((resolve) => timers.after(COPY_SHOWS_MS, resolve));
+  return seats.isCopy(sender);
 }
 
 /** Compares the sender with the session's machine. `unknown`: that is behind address translation, or its agent lists no addresses. */
