@@ -263,7 +263,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     const door = makeLocalDoor(config.stateDir);
     const version = process.env["IRONMESH_VERSION"] ?? "0.0.0-dev";
     const app = createApp({
-      ...{ store, mesh, hub, edges, traffic, others, issuer, clock, log, limits },
+      ...{ store, mesh, hub, edges, traffic, others, issuer, clock, timers, log, limits },
       ...adoption,
       ...{ secrets, orders, people, logins, vault },
       joins: new JoinBatches({

@@ -67,10 +67,15 @@ export class TestAgent {
   #wake: (() => void) | undefined;
   closed: { code: number; reason: string } | undefined;
 
-  constructor(server: ServerAddress, credentials: Credentials) {
+  constructor(
+    server: ServerAddress,
+    credentials: Credentials,
+    headers: Record<string, string> = {},
+  ) {
     this.socket = new WebSocket(`${server.url.replace("https", "wss")}/v1/session`, {
       ca: [...server.trustBundle],
       ...credentials,
+      headers,
     });
     this.socket.on("message", (data) => {
       this.#queue.push(JSON.parse(String(data)) as ServerMessage);
