@@ -1,7 +1,8 @@
 import { beforeEach, expect, test } from "bun:test";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { VirtualClock } from "../../test/support/virtual-clock.ts";
-import { type Claimant, type Holder, Seats } from "../push/seats.ts";
+import { RETURN_MS } from "../push/host-addresses.ts";
+import { type Claimant, type Holder, SEAT_KEPT_MS, Seats } from "../push/seats.ts";
 import { COPY_SHOWS_MS, senderOfReport } from "./report-sender.ts";
 
 const BRIDGE = "172.17.0.1";
@@ -14,12 +15,14 @@ let seats: Seats;
 let holder: Holder | undefined;
 let record: { addresses: readonly string[]; areAddressesPinned: boolean };
 let isElsewhere: boolean;
+let startedMs: number;
 
 beforeEach(() => {
   clock = new VirtualClock();
   record = { addresses: [ORIGINAL[0]], areAddressesPinned: false };
   holder = undefined;
   isElsewhere = false;
+  startedMs = clock.nowMs() - RETURN_MS;
   const addressOf = () => record.addresses[0];
   seats = new Seats({ clock, log: SILENT_LOG, holderOf: () => holder, addressOf });
 });
@@ -35,7 +38,10 @@ function sit(who: Claimant): void {
 const claim = (who: Claimant) => new Promise((resolve) => seats.claim(who, resolve));
 /** The clock stands still, so a test hangs if this waits. */
 const judge = (who: Claimant) =>
-  senderOfReport(record, who, { seats, timers: clock, isElsewhere: async () => isElsewhere });
+  senderOfReport(record, who, {
+    ...{ seats, clock, timers: clock, startedMs },
+    isElsewhere: async () => isElsewhere,
+  });
 
 test("the host reports at once from any of its addresses, also from a new one", async () => {
   sit(from(ORIGINAL[0], ORIGINAL));
@@ -96,4 +102,59 @@ test("behind address translation, a report from another address waits for a copy
   await claim(from("192.0.2.3", COPY));
   clock.pass(COPY_SHOWS_MS);
   expect([await pooled, await copy]).toEqual(["host", "copy"]);
+});
+
+test("an older agent with its session over IPv6 reports over translated IPv4", async () => {
+  record = { ...record, addresses: [ORIGINAL[1]] };
+  sit(from(ORIGINAL[1], ORIGINAL));
+  const [own, copy] = [judge(from(PUBLIC)), judge(from(COPY[0]))];
+  await claim(from(COPY[1], COPY));
+  clock.pass(COPY_SHOWS_MS);
+  expect([await own, await copy]).toEqual(["host", "copy"]);
+});
+
+test("a host with a stated address reports through a load balancer to a server without its session", async () => {
+  record = { ...record, areAddressesPinned: true };
+  isElsewhere = true;
+  expect(await judge(from(PUBLIC, ORIGINAL))).toBe("host");
+  expect(await judge(from(PUBLIC, COPY))).toBe("unproven");
+});
+
+test("a copy of a host with a stated address does not report through its session at another server", async () => {
+  record = { ...record, areAddressesPinned: true };
+  isElsewhere = true;
+  sit(from(COPY[0], COPY));
+  expect(await judge(from(COPY[0], COPY))).toBe("unproven");
+});
+
+test("a host that does not have its stated address reports through its session", async () => {
+  record = { addresses: [PUBLIC], areAddressesPinned: true };
+  sit(from(ORIGINAL[0], ORIGINAL));
+  expect(await judge(from(ORIGINAL[0], ORIGINAL))).toBe("host");
+});
+
+test("after a restart of the server, a copy does not report before the original is back", async () => {
+  startedMs = clock.nowMs();
+  expect(await judge(from(COPY[0], COPY))).toBe("unproven");
+  sit(from(COPY[0], COPY));
+  expect(await judge(from(COPY[0], COPY))).toBe("unproven");
+  expect(await judge(from(ORIGINAL[1], ORIGINAL))).toBe("host");
+  clock.pass(RETURN_MS);
+  expect(await judge(from(COPY[0], COPY))).toBe("host"); // It has moved, as far as the server can tell.
+});
+
+test("a copy that keeps the original's addresses behind address translation waits for its session", async () => {
+  sit(from(ORIGINAL[0], ORIGINAL));
+  const copy = judge(from(PUBLIC, ORIGINAL));
+  await claim(from(PUBLIC, ORIGINAL));
+  clock.pass(COPY_SHOWS_MS);
+  expect(await copy).toBe("copy");
+});
+
+test("the original can use the addresses of a copy that is long gone", async () => {
+  sit(from(ORIGINAL[0], ORIGINAL));
+  await claim(from(COPY[1], COPY));
+  clock.pass(SEAT_KEPT_MS + 1);
+  for (const address of COPY)
+    expect(await judge(from(address, [...ORIGINAL, address]))).toBe("host");
 });

@@ -1,6 +1,8 @@
 // Decides whether a report with a host's certificate comes from that host, or perhaps from a copy of its machine (record 43).
 // A copy can report before its session exposes it, from another of its addresses, or to another server. So the sender must show a link to the host.
-import type { Timers } from "../../agent/base/clock.ts";
+import type { Clock, Timers } from "../../agent/base/clock.ts";
+import { ipFamily } from "../../agent/base/ip-text.ts";
+import { RETURN_MS } from "../push/host-addresses.ts";
 import type { Claimant, Seats } from "../push/seats.ts";
 import type { HostRecord } from "../store/store.ts";
 
@@ -12,7 +14,10 @@ export type Sender = "host" | "copy" | "unproven";
 
 export interface SenderDeps {
   readonly seats: Pick<Seats, "isCopy" | "holderOf">;
+  readonly clock: Clock;
   readonly timers: Timers;
+  /** Of this server; monotonic. */
+  readonly startedMs: number;
   /** Another server of this mesh has a session of the host. Rejects when the store is away. */
   isElsewhere(host: string): Promise<boolean>;
 }
@@ -21,35 +26,51 @@ export interface SenderDeps {
 export async function senderOfReport(
   { addresses, areAddressesPinned }: Pick<HostRecord, "addresses" | "areAddressesPinned">,
   sender: Claimant,
-  { seats, timers, isElsewhere }: SenderDeps,
+  deps: SenderDeps,
 ): Promise<Sender> {
+  const { seats, clock, startedMs, isElsewhere } = deps;
   if (seats.isCopy(sender)) return "copy";
   const { host, remoteAddress, ownAddresses = [] } = sender;
   const [home = ""] = addresses;
   if (remoteAddress === undefined || addresses.includes(remoteAddress)) return "host";
-  // A stated address may be one that several machines have, such as that of a failover pair.
-  if (ownAddresses.includes(home) && !areAddressesPinned) return "host";
-  const holder = seats.holderOf(host);
-  if (holder !== undefined) {
-    const machine = machineOf(sender, holder, home);
-    if (machine === "other") return "unproven";
-    if (machine === "unknown") {
-      await new Promise<void>((resolve) => timers.after(COPY_SHOWS_MS, resolve));
-      if (seats.isCopy(sender)) return "copy";
-    }
-    if (areAddressesPinned || addressesOf(holder, home).includes(home)) return "host";
-  }
+  const hasHome = ownAddresses.includes(home);
+  // Several machines may have a stated address (a failover pair), or any address behind address translation. The session decides then.
+  if (hasHome && ownAddresses.includes(remoteAddress) && !areAddressesPinned) return "host";
+  const bySession = await senderBySession(sender, home, deps);
+  if (bySession !== undefined) return bySession;
+  // A load balancer may never lead the report to the server with the session.
+  if (hasHome) return "host";
+  // A restarted server has forgotten the copies, and they may call before their originals.
+  if (clock.nowMs() - startedMs < RETURN_MS) return "unproven";
   // An agent takes a refused report to the next server, so it reaches the one with its session.
   return (await isElsewhere(host)) ? "unproven" : "host";
 }
 
-/** Compares the sender with the session's machine. `unknown`: that is behind address translation, or its agent lists no addresses. */
+/** Undefined: this server has no session of the host, or that session may be a copy's too. */
+async function senderBySession(
+  sender: Claimant,
+  home: string,
+  { seats, timers }: SenderDeps,
+): Promise<Sender | undefined> {
+  const holder = seats.holderOf(sender.host);
+  if (holder === undefined) return undefined;
+  const machine = machineOf(sender, holder, home);
+  if (machine === "other") return "unproven";
+  if (machine === "unknown") {
+    await new Promise<void>((resolve) => timers.after(COPY_SHOWS_MS, resolve));
+    if (seats.isCopy(sender)) return "copy";
+  }
+  return addressesOf(holder, home).includes(home) ? "host" : undefined;
+}
+
+/** Compares the sender with the session's machine. `unknown`: one of them may be behind address translation, or the session lists no addresses. */
 function machineOf(sender: Claimant, holder: Claimant, home: string): "same" | "other" | "unknown" {
   const seat = holder.remoteAddress ?? home;
-  const isSame =
-    addressesOf(holder, home).includes(sender.remoteAddress ?? home) ||
-    addressesOf(sender, home).includes(seat);
-  if (isSame) return "same";
+  const { remoteAddress: from = home, ownAddresses } = sender;
+  if (addressesOf(holder, home).includes(from)) return "same";
+  if (ownAddresses?.includes(seat)) return ownAddresses.includes(from) ? "same" : "unknown";
+  // An older agent lists no addresses, and its IPv4 is often translated where its IPv6 is not.
+  if (ownAddresses === undefined && ipFamily(from) === 4 && ipFamily(seat) === 6) return "unknown";
   return holder.ownAddresses?.includes(seat) === true ? "other" : "unknown";
 }
 

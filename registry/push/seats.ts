@@ -122,13 +122,16 @@ export class Seats {
     if (record === undefined || remoteAddress === undefined) return false;
     if (this.#isAtHome({ host, remoteAddress })) return false;
     const holder = this.#deps.holderOf(host);
-    const isOtherAddress = ({ alsoAt }: Refused): boolean =>
-      alsoAt.includes(remoteAddress) && holder?.ownAddresses?.includes(remoteAddress) !== true;
-    if (!record.copies.has(remoteAddress) && ![...record.copies.values()].some(isOtherAddress))
-      return false;
+    const nowMs = this.#deps.clock.nowMs();
+    const isOfHolder = holder?.ownAddresses?.includes(remoteAddress) === true;
+    // A running copy calls every 10 s. The addresses of one that is gone may pass to the original.
+    const isThere = ({ address, alsoAt, lastMs }: Refused): boolean =>
+      nowMs - lastMs <= SEAT_KEPT_MS &&
+      (address === remoteAddress || (alsoAt.includes(remoteAddress) && !isOfHolder));
+    if (![...record.copies.values()].some(isThere)) return false;
     if (holder !== undefined) return holder.remoteAddress !== remoteAddress;
     const { vacantSinceMs } = record;
-    return vacantSinceMs !== undefined && this.#deps.clock.nowMs() - vacantSinceMs < SEAT_KEPT_MS;
+    return vacantSinceMs !== undefined && nowMs - vacantSinceMs < SEAT_KEPT_MS;
   }
 
   /** The session that speaks for the host at this server. */
