@@ -35,7 +35,39 @@ tests:
         alertname: IronmeshConnectionsFailing
         exp_alerts:
           - exp_labels: { severity: critical, destination_service: db }
-            exp_annotations: { summary: "More than 5 % of the TCP connections fail. Run `meshctl edges`." }
+            exp_annotations: { summary: "More than 5 % of the TCP connections fail or are denied. Run `meshctl edges`." }
+  - name: denials and a dead app fire once, though the caller counts a normal close
+    interval: 1m
+    input_series:
+      - { series: 'istio_tcp_connections_closed_total{reporter="source", destination_service="denied", response_flags="-"}', values: "0+60x20" }
+      - { series: 'istio_tcp_connections_closed_total{reporter="destination", destination_service="denied", connection_security_policy="mutual_tls", response_flags="-"}', values: "0+60x20" }
+      - { series: 'ironmesh_tcp_connections_denied_total{reporter="destination", destination_service="denied", connection_security_policy="mutual_tls"}', values: "0+4x20" }
+      - { series: 'istio_tcp_connections_closed_total{reporter="destination", destination_service="dead", connection_security_policy="mutual_tls", response_flags="UF"}', values: "0+60x20" }
+      - { series: 'istio_tcp_connections_closed_total{reporter="destination", destination_service="folded", overflow="true", response_flags="-"}', values: "0+60x20" }
+      - { series: 'ironmesh_tcp_connections_denied_total{reporter="destination", destination_service="folded", overflow="true"}', values: "0+60x20" }
+      - { series: 'istio_tcp_connections_closed_total{reporter="source", destination_service="both", response_flags="UF"}', values: "0+60x20" }
+      - { series: 'istio_tcp_connections_closed_total{reporter="destination", destination_service="both", connection_security_policy="mutual_tls", response_flags="UF"}', values: "0+60x20" }
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: IronmeshConnectionsFailing
+        exp_alerts:
+          - exp_labels: { severity: critical, destination_service: denied }
+            exp_annotations: &connections { summary: "More than 5 % of the TCP connections fail or are denied. Run `meshctl edges`." }
+          - { exp_labels: { severity: critical, destination_service: dead }, exp_annotations: *connections }
+          - { exp_labels: { severity: critical, destination_service: folded }, exp_annotations: *connections }
+          - { exp_labels: { severity: critical, destination_service: both }, exp_annotations: *connections }
+  - name: rare denials, a quiet service and a port scanner do not fire
+    interval: 1m
+    input_series:
+      - { series: 'istio_tcp_connections_closed_total{reporter="destination", destination_service="rare", connection_security_policy="mutual_tls", response_flags="-"}', values: "0+60x20" }
+      - { series: 'ironmesh_tcp_connections_denied_total{reporter="destination", destination_service="rare", connection_security_policy="mutual_tls"}', values: "0+2x20" }
+      - { series: 'istio_tcp_connections_closed_total{reporter="destination", destination_service="quiet", connection_security_policy="mutual_tls", response_flags="-"}', values: "0+1x20" }
+      - { series: 'ironmesh_tcp_connections_denied_total{reporter="destination", destination_service="quiet", connection_security_policy="mutual_tls"}', values: "0+1x20" }
+      - { series: 'istio_tcp_connections_closed_total{reporter="destination", destination_service="scanned", connection_security_policy="mutual_tls", response_flags="-"}', values: "0+60x20" }
+      - { series: 'istio_tcp_connections_closed_total{reporter="destination", destination_service="scanned", connection_security_policy="none", response_flags="-"}', values: "0+600x20" }
+      - { series: 'ironmesh_tcp_connections_denied_total{reporter="destination", destination_service="scanned", connection_security_policy="none"}', values: "0+600x20" }
+    alert_rule_test:
+      - { eval_time: 15m, alertname: IronmeshConnectionsFailing, exp_alerts: [] }
   - name: a dead agent fires; a restart does not
     interval: 1m
     input_series:

@@ -16,15 +16,25 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: More than 5 % of the requests fail. Run `meshctl edges`.
+      - record: destination_service:istio_tcp_connections_closed:inbound_rate5m
+        expr: sum by (destination_service) (rate(istio_tcp_connections_closed_total{reporter="destination", connection_security_policy!="none"}[5m]))
       - alert: IronmeshConnectionsFailing
+        # The second half reads the called agents. When they deny a connection or cannot reach the app, the caller counts a normal close.
+        # It omits plaintext callers, so that a port scanner cannot raise the alert.
         expr: |
           sum by (destination_service) (rate(istio_tcp_connections_closed_total{reporter="source", response_flags!~"-|DC"}[5m]))
           / sum by (destination_service) (rate(istio_tcp_connections_closed_total{reporter="source"}[5m])) > 0.05
           and sum by (destination_service) (rate(istio_tcp_connections_closed_total{reporter="source"}[5m])) > 0.1
+          or
+          sum by (destination_service) (
+            rate(istio_tcp_connections_closed_total{reporter="destination", connection_security_policy!="none", response_flags!~"-|DC"}[5m])
+            or rate(ironmesh_tcp_connections_denied_total{connection_security_policy!="none"}[5m])
+          ) / destination_service:istio_tcp_connections_closed:inbound_rate5m > 0.05
+          and destination_service:istio_tcp_connections_closed:inbound_rate5m > 0.1
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: More than 5 % of the TCP connections fail. Run `meshctl edges`.
+          summary: More than 5 % of the TCP connections fail or are denied. Run `meshctl edges`.
 
   - name: ironmesh-agents
     rules:

@@ -213,9 +213,9 @@ timed(can, "Prometheus", () => {
       expect(tested).toContain(`alertname: ${name}\n`);
     await client.run((kit) => void kit.sockets.get("kept")?.end());
     await client.run((kit) => void kit.sockets.delete("kept"));
-    // This mesh has no gateway.
+    // This mesh has no gateway. A later test causes the first denial.
     for (const [name] of rules.matchAll(
-      /(?<![:\w])(?:istio|ironmesh|citadel)_(?!server_gateway)\w+/g,
+      /(?<![:\w])(?:istio|ironmesh|citadel)_(?!server_gateway|tcp_connections_denied)\w+/g,
     ))
       await until(name);
     expect(await query('ALERTS{alertstate="firing"}')).toEqual([]);
@@ -351,6 +351,20 @@ spec: { action: DENY, rules: [{ to: [{ operation: { ports: ["${BACKEND.banner}"]
     const call = () => curl("-m", "1", `http://${ADDRESS.b}:${BACKEND.banner}/`);
     await untilDrawn(SERVICES, "TCP connections", "raw.default.mesh denied", call);
     await untilDrawn(FLEET, "Handshakes and refusals", "TCP connection denied", call);
+  });
+
+  test("the alert on TCP connections sees a member that this policy denies", async () => {
+    const alert =
+      'ALERTS{alertname="IronmeshConnectionsFailing", destination_service="raw.default.mesh"}';
+    expect(await query(alert)).toEqual([]);
+    let calls = 0;
+    const isPending = async (): Promise<boolean> => {
+      await talk(client, { host: "raw", port: 9010 }, `denied-${calls++}`, "hello");
+      return (await query(alert)).length > 0;
+    };
+    await eventually(alert, isPending, 60_000);
+    const flagged = 'istio_tcp_connections_closed_total{response_flags!~"-|DC"}';
+    expect(await query(flagged)).toEqual([]);
   });
 
   test("the menus still list a host and a service after their agents have died", async () => {
