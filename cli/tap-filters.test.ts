@@ -118,6 +118,43 @@ test.each([
   expect(paths.sort().join(" ")).toBe(expected);
 });
 
+const identity = (account: string, domain = TRUST_DOMAIN) =>
+  `spiffe://${domain}/ns/default/sa/${account}`;
+const HINT = `; did you mean ${identity("client")}?`;
+
+test.each([
+  ["tap", identity("cleint"), HINT],
+  ["logs", identity("cleint"), HINT],
+  ["tap", identity("client", "cluster.local"), HINT],
+  ["tap", identity("quite-another"), ""],
+])("%s --from %s warns of the unknown identity, and goes on", async (command, from, hint) => {
+  const { exitCode, err } = await meshctl(command, "server", "--from", from, "--for", "1ms");
+  expect(exitCode).toBe(0);
+  expect(err).toContain(`warning: --from: no workload or host has the identity ${from}${hint}\n`);
+  expect(err).toContain("covering 1 of 1 hosts");
+});
+
+test.each([identity("client"), "client", "client-vm", "plaintext"])(
+  "tap --from %s gives no warning",
+  async (from) => {
+    const { exitCode, err } = await meshctl("tap", "server", "--from", from, "--for", "1ms");
+    expect([exitCode, err.includes("warning")]).toEqual([0, false]);
+  },
+);
+
+test.each([
+  ["cleint", "client"],
+  ["client-wm", "client-vm"],
+  ["plaintxt", "plaintext"],
+])(
+  "tap --from %s has no identity to filter by, so it fails and suggests %s",
+  async (from, near) => {
+    const { exitCode, err } = await meshctl("tap", "server", "--from", from, "--for", "1ms");
+    expect(exitCode).toBe(1);
+    expect(err).toContain(`did you mean ${near}?`);
+  },
+);
+
 test("a line of text has both identities, or an address or the service for an end without one", async () => {
   const lines = [...(await tap("server")), ...(await tap("client"))];
   expect(lines.map((line) => line.replace(/ \d+ms/, "").replace(/9:\d+/, "9:PORT"))).toEqual([

@@ -49,6 +49,8 @@ export interface WatchResponse {
   /** The target's full name. */
   readonly target: string;
   readonly side: WatchSide;
+  /** Probable mistakes in the filters. An older server sends none. */
+  readonly warnings?: readonly string[] | undefined;
   /** The URLs of each other server. */
   readonly servers: readonly (readonly string[])[];
 }

@@ -150,6 +150,7 @@ async function watch(
     () => terminal.nowMs(),
   );
   const started = await rounds.start(clientOf(around, options));
+  for (const warning of started.warnings ?? []) terminal.err(clean(`warning: ${warning}`));
   const calls = { inbound: "calls to", outbound: "calls from", callers: "callers' calls to" };
   terminal.err(clean(`${calls[started.side]} ${started.target}; each appears when it ends`));
   await print(around, rounds, options);

@@ -93,7 +93,8 @@ export function watchRoutes(deps: WatchRoutesDeps) {
       await mesh.changeAccess(() => ok({ ...change, what: [auditLine(target, request)] }));
       const ticket = JSON.stringify({ request, untilMs: atMs + TICKET_MS } satisfies Ticket);
       const answer = { ticket: vault.seal(sealOf(c), ticket), target, side };
-      return c.json({ ...answer, servers: otherServers() } satisfies WatchResponse);
+      const warnings = plan.value.warnings();
+      return c.json({ ...answer, warnings, servers: otherServers() } satisfies WatchResponse);
     })
     .post("/v1/watches/calls", bounded(BODY_BYTES_MAX), async (c) => {
       const body = await readOperatorsBody(c, pollBody);

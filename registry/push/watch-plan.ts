@@ -1,6 +1,8 @@
 // What a watch means in one version of the mesh: the hosts to ask, the filter for each, and the namespaces whose role it needs. Pure.
 import type { ExplainRefusal } from "../../agent/api/explain.ts";
 import type { CatalogEndpoint } from "../../agent/api/session.ts";
+import { accountOf } from "../../agent/api/spiffe.ts";
+import { suggest } from "../../agent/api/suggest.ts";
 import type { Watch, WatchRequest, WatchSide } from "../../agent/api/watches.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { taskWorkloadOf } from "../../agent/base/task-mark.ts";
@@ -20,6 +22,8 @@ export interface WatchPlan {
   readonly namespaces: readonly string[];
   /** By host. */
   readonly hosts: ReadonlyMap<string, Pick<Watch, "filter" | "workloads" | "direction">>;
+  /** Probable mistakes in the filters. It searches all identities, which is too slow for each poll. */
+  warnings(): string[];
 }
 
 /** Requests hold printable ASCII only, for which JSON's strings are CEL's. */
@@ -42,7 +46,8 @@ export function planWatch(
   const side =
     request.side ?? (workloads.length === 0 ? "callers" : serves ? "inbound" : "outbound");
   const namespaces = [...new Set(workloads.map(({ namespace }) => namespace))];
-  const plan = { target: service?.host ?? request.target, side, namespaces };
+  const warnings = () => warningsOf(request, directory);
+  const plan = { target: service?.host ?? request.target, side, namespaces, warnings };
   if (side === "callers") {
     if (service === undefined) return err(NEEDS_SERVICE);
     const filter = [
@@ -105,6 +110,21 @@ function conditionsOf(
     pathPrefix && `request.url_path.startsWith(${quoted(pathPrefix)})`,
   ];
   return ok(conditions.filter((one) => typeof one === "string"));
+}
+
+/** An unknown identity is no error: its workload may come later, or be gone and still have lines in the log. */
+function warningsOf({ from }: WatchRequest, directory: Directory): string[] {
+  const caller = from === undefined ? undefined : findCaller(directory, from);
+  const identity = caller?.ok ? caller.value.identity : undefined;
+  const known = [...directory.workloads, ...directory.hosts].map((one) => one.identity);
+  if (identity === undefined || known.includes(identity)) return [];
+  // Without the trust domain, so that the policies' alias `cluster.local` finds the real identity.
+  const byAccount = new Map(known.map((one) => [accountOf(one) ?? one, one]));
+  const account = accountOf(identity) ?? identity;
+  const near =
+    byAccount.get(account) ?? byAccount.get(suggest(account, [...byAccount.keys()]) ?? "");
+  const hint = near === undefined ? "" : `; did you mean ${near}?`;
+  return [`--from: no workload or host has the identity ${identity}${hint}`];
 }
 
 const statusCondition = (status: string): string =>

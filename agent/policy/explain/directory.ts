@@ -93,6 +93,7 @@ export function findCaller(
       directory,
       text,
       "--from takes a workload, a service, a SPIFFE ID, a host, or `plaintext`",
+      [...directory.hosts.map(({ name }) => name), PLAINTEXT],
     ),
   );
 }
@@ -190,12 +191,17 @@ const ambiguous = (text: string, names: readonly string[]): ExplainRefusal => ({
   next: "write one of them in full",
 });
 
-function unknown(directory: Directory, text: string, takes: string): ExplainRefusal {
+function unknown(
+  directory: Directory,
+  text: string,
+  takes: string,
+  otherNames: readonly string[] = [],
+): ExplainRefusal {
   const names = [...directory.workloads, ...directory.services].flatMap((one) => [
     one.name,
     fullName(one),
   ]);
-  const near = suggest(text, [...new Set(names)]);
+  const near = suggest(text, [...new Set([...names, ...otherNames])]);
   return {
     code: "unknown_name",
     message: `nobody here is called ${JSON.stringify(text.slice(0, 200))}${near === undefined ? "" : `; did you mean ${near}?`}`,
