@@ -88,7 +88,9 @@ const extensionProvider = fields(
           .record(z.string(), z.string())
           .check(across(fixedHeaders))
           .optional()
-          .describe("Headers that the authority gets from the agent. They replace the client's."),
+          .describe(
+            "Headers that the authority gets from the agent. They replace the client's. Writers of any namespace can read them, so put no secret here.",
+          ),
         headersToUpstreamOnAllow: headerNames
           .optional()
           .describe(

@@ -23,7 +23,9 @@ const headers = list(
         .string()
         .regex(/^[\x20-\x7e]{0,2048}$/, { error: "must be at most 2048 of printable ASCII" })
         .refine((value) => value !== HIDDEN_VALUE, { error: HIDDEN_REASON })
-        .describe("Its value. Admins and all agents can read it."),
+        .describe(
+          "Its value. Admins, all agents and writers of the collector's namespace can read it.",
+        ),
     },
     { notYet: { envName: "write `value`, or let a collector of yours add the secret" } },
   ),
