@@ -89,7 +89,7 @@ const extensionProvider = fields(
           .check(across(fixedHeaders))
           .optional()
           .describe(
-            "Headers that the authority gets from the agent. They replace the client's. Writers of any namespace can read them, so put no secret here.",
+            "Headers that the authority gets from the agent. They replace the client's. Writers of the authority's namespace can read them.",
           ),
         headersToUpstreamOnAllow: headerNames
           .optional()

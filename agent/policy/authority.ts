@@ -3,9 +3,8 @@
 interface AnyAuthority {
   /** The provider's, in the MeshConfig. */
   readonly name: string;
-  /** Its service, as the host that clients dial, and the address that stands for it. */
+  /** Its service, as the host that clients dial. */
   readonly host: string;
-  readonly address: string;
   readonly port: number;
   readonly timeoutMs: number;
   readonly failsOpen: boolean;

@@ -4,6 +4,7 @@ import { PolicyLog } from "../observe/policy-log.ts";
 import type { Counter } from "../observe/series.ts";
 import { isVirtual } from "../policy/address-block.ts";
 import type { Cluster } from "../policy/clusters.ts";
+import { DEFAULT_RETRY } from "../policy/default-route.ts";
 import { isByGateway } from "../policy/networks.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import type { ToldName } from "../policy/told-names.ts";
@@ -35,6 +36,7 @@ import { type ClientView, ClusterBook, clusterKeyOf, MeshView } from "./mesh-vie
 import { serveOutbound } from "./outbound.ts";
 import { Outside } from "./outside.ts";
 import type { EndTls, Plane, RefusalReason, Refused } from "./plane.ts";
+import { wayToProvider } from "./provider-calls.ts";
 import { RequestCopies } from "./request-copies.ts";
 import { ALPN_STANDING } from "./upstream/mesh-alpn.ts";
 import { passThroughView } from "./upstream/pass-through.ts";
@@ -92,8 +94,12 @@ export class DataPlane implements Plane {
       ...deps,
       responseHead: this.context.responseHead,
       soon: (task) => deps.http2.soon(task),
-      acceptOutbound: (stream, original, workload) =>
-        this.acceptOutbound(stream, original, workload),
+      connect: (stream, authority, workload) => {
+        const client = this.view?.client(workload);
+        const serve = client && wayToProvider(this, client, authority, DEFAULT_RETRY);
+        if (typeof serve === "function") serve(stream);
+        else stream.reset();
+      },
     });
     this.listenerDialled = deps.metrics.counter("ironmesh_listener_dialled_total");
   }

@@ -1,6 +1,5 @@
-// One request of the agent's own, to an authority that decides about somebody else's. It goes the way of a local program's request: routes,
-// balancing, limits, retries, mTLS and metrics are those of the workload in whose name it asks.
-import { type CloseReason, IGNORE, type OriginalDestination, type Stream } from "../base/net.ts";
+// The client's end of one request of the agent's own. provider-calls.ts finds its way.
+import { type CloseReason, IGNORE, type Stream } from "../base/net.ts";
 
 /** Of an answer, its head included. The rest of a longer one is not read. */
 const ANSWER_BYTES_MAX = 262_144;
@@ -9,8 +8,6 @@ const ANSWER_BYTES_FIRST = 1_024;
 const GONE: CloseReason = { is: "failed", code: "ECONNRESET" };
 
 export interface OutsideCallDeps {
-  /** As a connection of that workload's program; takes the stream over. */
-  acceptOutbound(stream: Stream, original: OriginalDestination, workload: number): void;
   /** Runs it after the event at hand. */
   soon(task: () => void): void;
 }
@@ -35,14 +32,8 @@ export class OutsideCall implements Stream {
   }
 
   /** bytes[start..end) is a whole request that closes its connection. As of an event, they are good until this returns. */
-  send(
-    to: OriginalDestination,
-    workload: number,
-    bytes: Uint8Array,
-    start: number,
-    end: number,
-  ): void {
-    this.#deps.acceptOutbound(this, to, workload);
+  send(serve: (stream: Stream) => void, bytes: Uint8Array, start: number, end: number): void {
+    serve(this);
     if (this.isOpen) this.handler.onData(this, bytes, start, end);
   }
 

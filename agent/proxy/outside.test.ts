@@ -273,7 +273,7 @@ test("by gRPC it sees who calls, and its message decides", () => {
       "HTTP/1.1 200 OK\r\ncontent-type: application/grpc\r\ntransfer-encoding: chunked\r\n\r\n";
     const { hop, questions } = guarded(
       `${head}${body.length.toString(16)}\r\n${body}\r\n0\r\ngrpc-status: 0\r\n\r\n`,
-      { ...COMMON, name: "opa", host: "opa.default.mesh", statusOnError: 403, form: "grpc" },
+      { ...COMMON, name: "opa", host: "gate.default.mesh", statusOnError: 403, form: "grpc" },
     );
     hop.say(GET);
     expect(hop.statuses).toEqual([status]);

@@ -2,7 +2,7 @@
 // decided again with the answer at hand. What fails, refuses: no answer in time, one that cannot be read, one that contradicts itself.
 import type { Clock } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
-import { EDIT_ROOM } from "../base/net.ts";
+import { EDIT_ROOM, type Stream } from "../base/net.ts";
 import { err, ok, type Result } from "../base/result.ts";
 import type { SeriesTable } from "../observe/series.ts";
 import type { Authority } from "../policy/authority.ts";
@@ -45,6 +45,8 @@ export interface OutsideDeps extends OutsideCallDeps {
   readonly clock: Clock;
   /** The thread's, free between events. */
   readonly responseHead: ResponseHead;
+  /** Serves the stream as a call to the authority, under that workload's identity. Resets it if the authority cannot be called. */
+  connect(stream: Stream, authority: Authority, workload: number): void;
 }
 
 /** A thread's. Costs nothing until somebody is asked. */
@@ -97,7 +99,8 @@ export class Outside {
     if (this.#bytes.length === 0) this.#bytes = new Uint8Array(QUESTION_BYTES_MAX + EDIT_ROOM);
     const bytes = length > QUESTION_BYTES_MAX ? new Uint8Array(length + EDIT_ROOM) : this.#bytes;
     const start = writeQuestion(authority, check, bytes, length);
-    const send = (call: OutsideCall): void => call.send(authority, workload, bytes, start, length);
+    const serve = (stream: Stream): void => this.deps.connect(stream, authority, workload);
+    const send = (call: OutsideCall): void => call.send(serve, bytes, start, length);
     return new OutsideQuestion(about, start < 0 ? ok(UNASKABLE) : send, this);
   }
 

@@ -16,7 +16,7 @@ export const asksHttp = (name = "gate", more: Partial<Authority> = {}): Authorit
   ({
     ...COMMON,
     name,
-    host: `${name}.default.mesh`,
+    host: "gate.default.mesh",
     statusOnError: 403,
     form: "http",
     pathPrefix: "/check",
@@ -59,7 +59,7 @@ export function guarded(
   const gate = service({
     host: "gate.default.mesh",
     name: "gate",
-    names: ["gate"],
+    names: ["gate.default.mesh", "gate"],
     vip4: "240.240.0.9",
     ports: [{ ...port, httpRoutes: [] }],
   });

@@ -33,7 +33,7 @@ export const STRANGER: Caller = { identity: undefined, address: "192.0.2.9" };
 export type Policies = Record<string, AuthorizationPolicySpec>;
 
 const outside = (name: string, failsOpen: boolean): Authority => ({
-  ...{ name, failsOpen, host: `${name}.default.mesh`, address: "240.240.0.9", port: 9000 },
+  ...{ name, failsOpen, host: "gate.default.mesh", port: 9000 },
   ...{ timeoutMs: 1_000, statusOnError: 403, form: "http", pathPrefix: "", shown: [] },
   ...{ added: [["x-asked-as", name]], toUpstreamOnAllow: [] },
   ...{ toClientOnAllow: [], toClientOnDeny: [] },

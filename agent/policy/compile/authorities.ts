@@ -126,7 +126,7 @@ const bodyOf = ({
         },
       };
 
-type Place = Pick<Authority, "host" | "address" | "port">;
+type Place = Pick<Authority, "host" | "port">;
 
 /** The port that a provider names, or why agents cannot call it. */
 export function findProviderPort(
@@ -140,11 +140,11 @@ export function findProviderPort(
   if (service === undefined) return `asks ${spec.service}, which is no service of the mesh`;
   const port = service.ports.find((one) => one.port === Number(spec.port));
   if (port === undefined) return `asks port ${spec.port}, which ${service.host} does not have`;
-  const address = service.vip4 ?? service.vip6;
-  if (address === undefined) return `asks ${service.host}, which has no virtual address`;
+  if ((service.vip4 ?? service.vip6) === undefined)
+    return `asks ${service.host}, which has no virtual address`;
   const isRight = port.protocol === "http" && (!isGrpc || port.speaks === "http2");
   return isRight
-    ? { host: service.host, address, port: port.port }
+    ? { host: service.host, port: port.port }
     : `asks port ${spec.port} of ${service.host}, which must be of protocol ${isGrpc ? "GRPC" : "HTTP"}`;
 }
 

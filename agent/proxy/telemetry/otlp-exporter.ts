@@ -1,5 +1,4 @@
-// A data thread's exports by OTLP, for all three signals. Calls go to the collector's cluster under a workload's identity, so mTLS,
-// balancing and DestinationRules apply. Routes and Sidecars do not, and the calls appear in no metrics, logs or spans of this agent.
+// A data thread's exports by OTLP, for all three signals. provider-calls.ts says which resources apply to the calls.
 import type { Timer } from "../../base/clock.ts";
 import { EDIT_ROOM } from "../../base/net.ts";
 import type { Collector } from "../../policy/telemetry.ts";
@@ -10,13 +9,10 @@ import {
 } from "../../protocol/otlp/export-call.ts";
 import type { Signal } from "../../protocol/otlp/otlp-json.ts";
 import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
-import { callerOfProgram } from "../connection/callers.ts";
-import { HttpConnection } from "../http/http-connection.ts";
-import { plainPlan } from "../http/traffic-plan.ts";
 import type { ClientView } from "../mesh-view.ts";
 import { OutsideCall } from "../outside-call.ts";
 import type { Plane } from "../plane.ts";
-import { unreportedRole } from "../request-copies.ts";
+import { wayToProvider } from "../provider-calls.ts";
 import { OtlpQueue } from "./otlp-queue.ts";
 
 /** Of all queues of a thread. */
@@ -113,10 +109,9 @@ export class OtlpExporter {
     const { collector, signal } = target;
     const { context, deps } = this.#plane;
     const fail = (reason: string): void => done({ is: "retry", reason, afterMs: 0 });
-    const route = this.#routeOf(target);
-    if (route === undefined) return this.#after(0, () => fail("the collector's service is gone"));
-    if (!context.claimRoom(callerOfProgram(context.shares, route.client)))
-      return this.#after(0, () => fail("connection limit reached"));
+    const client = this.#plane.view?.clientOf(target.client);
+    const serve = client ? wayToProvider(this.#plane, client, collector) : "no configuration yet";
+    if (typeof serve === "string") return this.#after(0, () => fail(serve));
     const cancel = (): void => {
       this.#calls.delete(call);
       deadline.cancel();
@@ -126,27 +121,16 @@ export class OtlpExporter {
       cancel();
       fail(`no response within ${collector.timeoutMs} ms`);
     });
-    const serve = () => new HttpConnection(call, unreportedRole(route.plan), context);
     const soon = (task: () => void): void => deps.http2.soon(task);
-    const call: OutsideCall = new OutsideCall({ acceptOutbound: serve, soon }, (bytes) => {
+    const call: OutsideCall = new OutsideCall({ soon }, (bytes) => {
       if (!this.#calls.has(call)) return;
       cancel();
       done(readExportOutcome(collector.form, context.responseHead, bytes, deps.clock.wallMs()));
     });
     this.#calls.add(call);
     const bytes = writeExportCall(collector, signal, this.#envelope(target, items));
-    call.send({ address: "", port: collector.port }, 0, bytes, 0, bytes.length - EDIT_ROOM);
+    call.send(serve, bytes, 0, bytes.length - EDIT_ROOM);
     return { cancel };
-  }
-
-  #routeOf({ collector: { host, port, form }, client: before }: Export) {
-    const { view } = this.#plane;
-    const at = view?.tables.serviceByHost(host, port);
-    const found = at && view?.snapshot.services[at.service]?.ports[at.portIndex];
-    if (view === undefined || found === undefined) return undefined;
-    const client = view.clientOf(before);
-    const cluster = client.cluster(view.tables.clusterFor(client.workload, found));
-    return { client, plan: client.planFor(plainPlan("otlp", cluster), host, form === "grpc") };
   }
 
   /** The Export*ServiceRequest in two parts: all signals number these fields alike. */
