@@ -3,15 +3,17 @@
 // At times it then stops in the middle of the listing and reports success.
 import { err, ok, type Result } from "./result.ts";
 
+/** What makes a chain a base chain. */
+export interface ChainBase {
+  readonly type: string;
+  readonly hook: string;
+  /** NaN for a name such as `filter - 10`, which nft prints unless it runs with `-y` or `-n`. */
+  readonly priority: number;
+  readonly policy: string;
+}
 export interface ListedChain {
   readonly name: string;
-  /** Of a base chain. The priority is a number if nft ran with `-y`. */
-  readonly base?: {
-    readonly type: string;
-    readonly hook: string;
-    readonly priority: number;
-    readonly policy: string;
-  };
+  readonly base?: ChainBase;
   /** One text for each rule, in order. */
   readonly rules: readonly string[];
 }
@@ -24,11 +26,14 @@ export interface ListedElement {
 export interface ListedTable {
   /** `inet ironmesh` */
   readonly name: string;
+  /** No packet enters its chains. */
+  readonly isDormant: boolean;
   readonly chains: readonly ListedChain[];
   readonly sets: ReadonlyMap<string, readonly ListedElement[]>;
 }
 
 const TABLE = /^table (\S+ .+?) \{(?: #.*)?$([\s\S]*?)^\}$/gm;
+const DORMANT = /^\tflags .*\bdormant\b/m;
 const CHAIN_OR_SET = /^\t(chain|set) (.+?) \{$([\s\S]*?)^\t\}$/gm;
 /** A statement begins two tabs deep. The lines of an anonymous chain are deeper, and its `}` is not. */
 const STATEMENT_START = /\n\t\t(?![\t}])/;
@@ -55,15 +60,20 @@ function parseTable(name: string, text: string): ListedTable {
     if (kind === "chain") chains.push(parseChain(title, statements));
     else sets.set(title, parseElements(statements));
   }
-  return { name, chains, sets };
+  return { name, isDormant: DORMANT.test(text), chains, sets };
 }
 
 function parseChain(name: string, statements: readonly string[]): ListedChain {
   // A rule has a statement before its comment, so a comment alone is the chain's.
   const rules = statements.filter((one) => !one.startsWith('comment "'));
-  const [, type, hook = "", priority, policy = "accept"] = BASE.exec(rules[0] ?? "") ?? [];
-  if (type === undefined) return { name, rules };
-  return { name, base: { type, hook, priority: Number(priority), policy }, rules: rules.slice(1) };
+  const base = baseIn(rules[0] ?? "");
+  return base === undefined ? { name, rules } : { name, base, rules: rules.slice(1) };
+}
+
+/** Undefined: `statement` is not like `type filter hook input priority 0; policy accept;`. */
+export function baseIn(statement: string): ChainBase | undefined {
+  const [, type, hook = "", priority, policy = "accept"] = BASE.exec(statement) ?? [];
+  return type === undefined ? undefined : { type, hook, priority: Number(priority), policy };
 }
 
 function parseElements(statements: readonly string[]): readonly ListedElement[] {

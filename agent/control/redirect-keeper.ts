@@ -294,7 +294,7 @@ export class RedirectKeeper {
 
   /** Changes when what the plan asks of this host does. */
   #hostText(snapshot: Snapshot): string {
-    const hasFirewalld = this.#deps.kernel.uses(FIREWALLD) !== undefined;
+    const hasFirewalld = this.#deps.kernel.chainState(FIREWALLD) !== undefined;
     return `${hasFirewalld} ${ownersText(snapshot, this.#deps.owners)}`;
   }
 

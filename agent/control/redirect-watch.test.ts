@@ -1,20 +1,26 @@
 import { expect, test } from "bun:test";
+import { BACKENDS, planned } from "../../test/netns/redirect-plan.ts";
 import { VirtualClock } from "../../test/support/virtual-clock.ts";
 import type { Log } from "../base/log.ts";
 import type { RedirectPlan } from "../os/redirect/plan.ts";
 import { type NftPlace, RedirectWatch } from "./redirect-watch.ts";
 
 const plan = {
+  ...planned(BACKENDS[0]),
   ...{ backend: "iptables", families: ["ip"] },
   chains: [{ name: "in", table: "nat", entry: undefined, rules: [] }],
 } as unknown as RedirectPlan;
 
 /** `atStart`: the kernel when the watch begins. */
-function world(atStart: { refused?: undefined; uses?: undefined } = {}) {
+function world(atStart: { refused?: undefined; uses?: undefined; dormant?: string } = {}) {
   const told: string[] = [];
   const kernel = {
     refused: 0 as number | undefined,
     uses: 3 as number | undefined,
+    /** A table's name. */
+    dormant: "",
+    /** Of the chain hook_in in the guard's copy. */
+    policy: "accept",
     legacy: undefined as number | undefined,
     routes: 2,
     elements: 1,
@@ -42,10 +48,13 @@ function world(atStart: { refused?: undefined; uses?: undefined } = {}) {
         counters.map(({ table, name }) =>
           name === "forgotten" ? kernel.forgotten : table === "ironmesh_guard" ? kernel.refused : 0,
         ),
-      uses: ({ table, name }: NftPlace) => {
+      chainState: ({ table, name }: NftPlace) => {
+        if (table.startsWith("ironmesh_guard"))
+          return `${table} ${name}` === "ironmesh_guard_copy hook_in" ? kernel.policy : "accept";
         kernel.asked++;
-        return `${table} ${name}` === "nat IRONMESH_IN" ? kernel.uses : undefined;
+        return `${table} ${name}` === "nat IRONMESH_IN" ? kernel.uses?.toString() : undefined;
       },
+      isDormant: (table) => table === kernel.dormant,
       generation: () => kernel.generation ?? kernel.uses ?? 0,
       fingerprint: (_, ipsets) => () => {
         const counts = [kernel.generation ?? kernel.uses, kernel.refused, kernel.forgotten];
@@ -66,7 +75,10 @@ function world(atStart: { refused?: undefined; uses?: undefined } = {}) {
       kernel.wasReady = watch.isIntact;
       watch.stop();
       const isPlanned = kernel.uses === 3 && kernel.routes === 2 && kernel.refused !== undefined;
-      told.push(isPlanned ? "compared" : "repaired");
+      const isEntered = kernel.dormant === "" && kernel.policy === "accept";
+      told.push(isPlanned && isEntered ? "compared" : "repaired");
+      kernel.dormant = "";
+      kernel.policy = "accept";
       kernel.uses = 3;
       kernel.routes = 2;
       kernel.refused ??= 0;
@@ -94,6 +106,25 @@ test("rules that another program took away are restored within a second, once", 
     "repaired",
     "compared", // it may have changed them once more meanwhile
   ]);
+});
+
+test("a dormant table and a changed base chain of the guard are restored, once", async () => {
+  const changes = {
+    "flags of ironmesh": { dormant: "ironmesh" },
+    "flags of ironmesh_guard": { dormant: "ironmesh_guard" },
+    "flags of ironmesh_guard_copy": { dormant: "ironmesh_guard_copy" },
+    "chains of ironmesh_guard_copy": { policy: "drop" },
+  };
+  for (const [what, change] of Object.entries(changes)) {
+    const { kernel, seconds } = world();
+    await seconds(2);
+    Object.assign(kernel, change, { generation: 7 });
+    expect(await seconds(5)).toEqual([
+      `another program changed the redirect rules; restoring them ${what}`,
+      "repaired",
+      "compared",
+    ]);
+  }
 });
 
 test("chains are read where the kernel counted a transaction, and now and then anyway", async () => {
@@ -186,7 +217,7 @@ test("a guard whose holder died is made again", async () => {
 });
 
 test("a guard or a chain that went between an agent's first comparison and its first look is made again", async () => {
-  for (const atStart of [{ refused: undefined }, { uses: undefined }])
+  for (const atStart of [{ refused: undefined }, { uses: undefined }, { dormant: "ironmesh" }])
     expect(await world(atStart).seconds(5)).toEqual(["repaired", "compared"]);
 });
 

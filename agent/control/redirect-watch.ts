@@ -2,7 +2,7 @@
 // looks when the kernel reports a change (os/host-changes.ts), and once a second for what the kernel does not report.
 import { SLACK_MS, type Timer, type Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
-import { BELL, REFUSED_SECONDS } from "../os/redirect/guard-text.ts";
+import { BELL, guardChains, REFUSED_SECONDS } from "../os/redirect/guard-text.ts";
 import type { Growth } from "../os/redirect/guarded.ts";
 import { chainName, setName } from "../os/redirect/iptables.ts";
 import { NFT_TABLE, nftChains } from "../os/redirect/nft.ts";
@@ -17,7 +17,8 @@ export interface NftPlace {
 /** agent/os/kernel-rules.ts */
 export interface KernelRules {
   packets(counters: readonly NftPlace[]): readonly (number | undefined)[];
-  uses(chain: NftPlace): number | undefined;
+  chainState(chain: NftPlace): string | undefined;
+  isDormant(table: string): boolean;
   generation(): number | undefined;
   fingerprint(counters: readonly NftPlace[], ipsets: readonly string[]): () => number | undefined;
   resetQuota(quota: NftPlace): void;
@@ -62,6 +63,7 @@ const REST = 0.1;
 const LOOKS_BETWEEN_TELLING = 10;
 const CALLERS_TOLD_MAX = 5;
 
+const REDIRECT = NFT_TABLE.replace("inet ", "");
 const GUARD = "ironmesh_guard";
 const COPY = "ironmesh_guard_copy";
 const FORGOTTEN = { family: "inet", table: GUARD, name: "forgotten" } as const;
@@ -81,6 +83,7 @@ export class RedirectWatch {
   readonly #deps: RedirectWatchDeps;
   #timer: Timer | undefined;
   #places: readonly NftPlace[] = [];
+  #guardPlaces: readonly NftPlace[] = [];
   #ipsets: readonly string[] = [];
   /** 1: the fingerprint covers the ipsets. */
   #ipsetsEveryLooks = 1;
@@ -140,6 +143,7 @@ export class RedirectWatch {
       .filter((table) => table !== undefined)
       .map((table) => ({ family: "inet", table, name: "refused" }));
     this.#places = placesOf(plan);
+    this.#guardPlaces = guardPlacesOf(plan);
     this.#ipsets =
       plan.backend === "nft" ? [] : plan.families.map((family) => setName("endpoints", family));
     this.#generation = this.#deps.kernel.generation();
@@ -206,7 +210,9 @@ export class RedirectWatch {
     if (!this.#isIntact || this.#isAway || this.#repairs >= REPAIRS_MAX) return;
     if (this.#isStopped) {
       // We are changing the rules ourselves, and never remove all of them. begin() compares.
-      const isThere = this.#places.some((place) => this.#deps.kernel.uses(place) !== undefined);
+      const isThere = this.#places.some(
+        (place) => this.#deps.kernel.chainState(place) !== undefined,
+      );
       if (!isThere && this.#places.length > 0 && !this.#isLegacy && !this.#deps.isRemoved())
         this.#tellChanged(this.#places.map(textOf));
       return;
@@ -363,11 +369,18 @@ export class RedirectWatch {
     return true;
   }
 
-  /** Changes when rules, tables or routes come or go. */
+  /** Changes when rules, tables or routes come or go, when a base chain is changed, and when a table of ours becomes dormant. */
   #read(counts: Counts): Reading {
     const { kernel } = this.#deps;
     const reading = this.#readUnreported(counts);
-    for (const place of this.#places) reading.set(textOf(place), `${kernel.uses(place) ?? "-"}`);
+    for (const place of this.#places) reading.set(textOf(place), kernel.chainState(place) ?? "-");
+    // One entry for each table, so that the log does not list every chain of a guard that is gone.
+    for (const table of [GUARD, COPY]) {
+      const chains = this.#guardPlaces.filter((place) => place.table === table);
+      reading.set(`chains of ${table}`, chains.map((place) => kernel.chainState(place)).join("/"));
+    }
+    for (const table of [REDIRECT, GUARD, COPY])
+      reading.set(`flags of ${table}`, kernel.isDormant(table) ? "-" : "+");
     reading.set("routes", kernel.routes().join());
     return reading;
   }
@@ -406,11 +419,16 @@ export class RedirectWatch {
 
 const textOf = ({ family, table, name }: NftPlace): string => `${family} ${table} ${name}`;
 
+/** The plain guard has the held one's name, and no chain that the held one lacks. */
+const guardPlacesOf = (plan: RedirectPlan): NftPlace[] =>
+  (["held", "copy"] as const).flatMap((form) => {
+    const table = form === "held" ? GUARD : COPY;
+    return guardChains(plan, form).map(({ name }) => ({ family: "inet" as const, table, name }));
+  });
+
 function placesOf(plan: RedirectPlan): NftPlace[] {
-  if (plan.backend === "nft") {
-    const table = NFT_TABLE.replace("inet ", "");
-    return nftChains(plan).map(({ name }) => ({ family: "inet", table, name }));
-  }
+  if (plan.backend === "nft")
+    return nftChains(plan).map(({ name }) => ({ family: "inet", table: REDIRECT, name }));
   return plan.families.flatMap((family) =>
     plan.chains.map(({ table, name }) => ({ family, table, name: chainName(name) })),
   );

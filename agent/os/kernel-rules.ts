@@ -40,8 +40,14 @@ export class KernelRules {
     return this.#nft.packets(counters);
   }
 
-  uses(chain: NftPlace): number | undefined {
-    return this.#nft.uses(chain);
+  /** See NftSocket. */
+  chainState(chain: NftPlace): string | undefined {
+    return this.#nft.chainState(chain);
+  }
+
+  /** See NftSocket. */
+  isDormant(table: string): boolean {
+    return this.#nft.isDormant(table);
   }
 
   /** See NftSocket. */

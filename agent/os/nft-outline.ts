@@ -1,6 +1,7 @@
-// Reads the chains, rule comments and set names of an nftables table by netlink (linux/netfilter/nf_tables.h), where the program nft would be slow.
+// Reads the flags, chains, rule comments and set names of an nftables table by netlink (linux/netfilter/nf_tables.h), where the program nft would be slow.
 // To print a rule that matches a cgroup, nft searches /sys/fs/cgroup for the cgroup's id: all of it, if the cgroup is gone. With thousands of
 // cgroups a listing takes many seconds.
+import type { ChainBase } from "../base/nft-listing.ts";
 import { type Arena, mapArena } from "./ffi.ts";
 import { MSG_DONTWAIT, openLibc } from "./libc.ts";
 import {
@@ -13,6 +14,7 @@ import {
   text,
 } from "./netfilter.ts";
 
+const GET_TABLES = (10 << 8) | 1;
 const GET_CHAINS = (10 << 8) | 4;
 const GET_RULES = (10 << 8) | 7;
 const GET_SETS = (10 << 8) | 10;
@@ -24,9 +26,15 @@ const NLMSG_DONE = 3;
 /** In that message, behind struct nlmsghdr. */
 const ERRNO_AT = 16;
 const INET = 1;
-/** The first attribute of chains, rules and sets alike. */
+/** The first attribute of tables, chains, rules and sets alike. */
 const TABLE = 1;
-const CHAIN_NAME = 3;
+const TABLE_FLAGS = 2;
+const TABLE_IS_DORMANT = 1;
+const CHAIN = { name: 3, hook: 4, policy: 5, type: 7 } as const;
+const HOOK = { number: 1, priority: 2 } as const;
+/** By number (linux/netfilter.h). */
+const HOOK_NAMES = ["prerouting", "input", "forward", "output", "postrouting", "ingress"];
+const NF_DROP = 0;
 const RULE = { chain: 2, expressions: 4, userData: 7 } as const;
 const SET = { name: 2, flags: 3 } as const;
 const SET_IS_ANONYMOUS = 1;
@@ -38,6 +46,9 @@ const ANSWER_BYTES = 32_768;
 const TRIES_MAX = 5;
 
 export interface TableOutline {
+  readonly isDormant: boolean;
+  /** By chain; undefined for a chain without a hook. */
+  readonly bases: ReadonlyMap<string, ChainBase | undefined>;
   /** Comments of each chain's rules, in order; empty for a rule without one. */
   readonly chains: ReadonlyMap<string, readonly string[]>;
   readonly setNames: readonly string[];
@@ -53,13 +64,28 @@ let arena: Arena | undefined;
 export function readCgroupTable(table: string): TableOutline | undefined {
   const rules = dump(GET_RULES, table);
   if (rules?.some(matchesCgroup) !== true) return undefined;
+  const [own] = dump(GET_TABLES, table) ?? [];
   const [allChains, sets] = [dump(GET_CHAINS, table), dump(GET_SETS, table)];
-  if (allChains === undefined || sets === undefined) return undefined;
-  const chains = new Map(allChains.map((one) => [textOf(one.get(CHAIN_NAME)), [] as string[]]));
+  if (own === undefined || allChains === undefined || sets === undefined) return undefined;
+  const isDormant = ((numberOf(own.get(TABLE_FLAGS)) ?? 0) & TABLE_IS_DORMANT) !== 0;
+  const bases = new Map(allChains.map((one) => [textOf(one.get(CHAIN.name)), baseOf(one)]));
+  const chains = new Map([...bases.keys()].map((name) => [name, [] as string[]]));
   for (const rule of rules)
     chains.get(textOf(rule.get(RULE.chain)))?.push(commentIn(rule.get(RULE.userData)));
   const named = sets.filter((set) => ((set.get(SET.flags)?.at(-1) ?? 0) & SET_IS_ANONYMOUS) === 0);
-  return { chains, setNames: named.map((set) => textOf(set.get(SET.name))) };
+  return { isDormant, bases, chains, setNames: named.map((set) => textOf(set.get(SET.name))) };
+}
+
+function baseOf(chain: Attributes): ChainBase | undefined {
+  const nested = chain.get(CHAIN.hook);
+  if (nested === undefined) return undefined;
+  const hook = attributesIn(nested);
+  return {
+    type: textOf(chain.get(CHAIN.type)),
+    hook: HOOK_NAMES[numberOf(hook.get(HOOK.number)) ?? -1] ?? "unknown",
+    priority: numberOf(hook.get(HOOK.priority)) ?? Number.NaN,
+    policy: numberOf(chain.get(CHAIN.policy)) === NF_DROP ? "drop" : "accept",
+  };
 }
 
 function dump(type: number, table: string): readonly Attributes[] | undefined {
@@ -120,6 +146,9 @@ function commentIn(data: Uint8Array = new Uint8Array()): string {
   }
   return "";
 }
+
+const numberOf = (bytes: Uint8Array | undefined): number | undefined =>
+  bytes?.length === 4 ? Buffer.from(bytes).readInt32BE() : undefined;
 
 /** Without its final zero. */
 const textOf = (bytes: Uint8Array | undefined): string =>

@@ -58,3 +58,31 @@ test.skipIf(process.getuid?.() !== 0)(
     });
   },
 );
+
+const STATES = `
+import { execFileSync } from "node:child_process";
+import { NftSocket } from ${JSON.stringify(resolve("agent/os/nft-socket.ts"))};
+const socket = new NftSocket();
+const after = (command) => {
+  execFileSync("nft", [command]);
+  return [socket.chainState({ family: "inet", table: "own", name: "one" }), socket.isDormant("own")];
+};
+const chain = (head) => after("add chain inet own one; delete chain inet own one; add chain inet own one { " + head + "; }");
+const first = "type filter hook input priority 0";
+const states = [first, first, "type nat hook input priority 0", "type filter hook output priority 0", "type filter hook input priority 1", first + "; policy drop"].map(chain);
+states.push(after("add rule inet own one accept"), after("add table inet own { flags dormant; }"));
+console.log(JSON.stringify(states.map(([state, isDormant]) => [states.findIndex(([other]) => other === state), isDormant])));
+`;
+
+test.skipIf(process.getuid?.() !== 0)(
+  "a chain's state changes with its type, hook, priority, policy and rules, and a dormant table is told",
+  () => {
+    const words = ["-n", "sh", "-c", 'nft -f - && exec "$0" -e "$1"', process.execPath, STATES];
+    const { stdout, stderr } = spawnSync("unshare", words, { input: TABLE, encoding: "utf8" });
+    expect(stderr).toBe("");
+    expect(JSON.parse(stdout)).toEqual([
+      ...[0, 0, 2, 3, 4, 5, 6].map((n) => [n, false]),
+      [6, true],
+    ]);
+  },
+);

@@ -9,6 +9,7 @@ const NLMSG_ERROR = 2;
 const NLMSG_DONE = 3;
 const NLM_F_REQUEST = 1;
 const NFTABLES = 10 << 8;
+const GET_TABLE = NFTABLES | 1;
 const GET_CHAIN = NFTABLES | 4;
 const NEW_GENERATION = NFTABLES | 15;
 const GET_GENERATION = NFTABLES | 16;
@@ -20,6 +21,9 @@ const NLM_F_DUMP = 0x300;
 const IN_NETWORK_ORDER = 0x4000;
 const OBJECT_IS_COUNTER = 1;
 const OBJECT_IS_QUOTA = 2;
+const TABLE_IS_DORMANT = 1;
+/** Attributes of a chain: its hook with the priority, its policy, its uses and its type. */
+const CHAIN_STATE = [4, 5, 6, 7];
 const FAMILY = { inet: 1, ip: 2, ip6: 10 } as const;
 
 const MEMORY_BYTES = 8_192;
@@ -97,14 +101,26 @@ export class NftSocket {
     this.#ask(GET_OBJECT_AND_RESET, family, attributes);
   }
 
-  /** How many rules a chain holds and is entered by; undefined: there is no such chain. */
-  uses({ family, table, name }: NftPlace): number | undefined {
+  /** A text that changes with a chain's type, hook, priority and policy, and with the number of rules that it holds and is entered by.
+   *  Undefined: there is no such chain. */
+  chainState({ family, table, name }: NftPlace): string | undefined {
     const attributes: Attribute[] = [
       [1, table],
       [3, name],
     ];
-    const uses = this.#find(this.#ask(GET_CHAIN, family, attributes), 6);
-    return uses && this.#opened?.view.getUint32(uses.start);
+    const answer = this.#ask(GET_CHAIN, family, attributes);
+    if (answer === undefined) return undefined;
+    return CHAIN_STATE.map((type) => {
+      const value = this.#find(answer, type);
+      return value && this.#opened?.arena.bytes.subarray(value.start, value.end).join();
+    }).join(" ");
+  }
+
+  /** `table`: of family inet. False if there is no such table. */
+  isDormant(table: string): boolean {
+    const value = this.#find(this.#ask(GET_TABLE, "inet", [[1, table]]), 2);
+    const flags = value && this.#opened?.view.getUint32(value.start);
+    return ((flags ?? 0) & TABLE_IS_DORMANT) !== 0;
   }
 
   /** How many transactions changed the kernel's tables, everybody's. Undefined: this may not be asked. */

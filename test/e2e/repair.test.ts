@@ -18,6 +18,8 @@ const EMPTY = "*nat\\nCOMMIT\\n*mangle\\nCOMMIT\\n*filter\\nCOMMIT\\n";
 /** What these programs do to the kernel. */
 const CHANGES: Readonly<Record<string, string>> = {
   "nft flush ruleset": "nft flush ruleset",
+  "a tool that makes tables dormant": `
+    for t in $(nft list tables | grep -E 'inet ironmesh(_guard_copy)?$' | cut -d' ' -f3); do nft "add table inet $t { flags dormant; }"; done`,
   "iptables-restore of a saved file": eachFamily(`printf '${EMPTY}' | IPTABLES-restore`),
   "a firewall that empties all tables, twice": eachFamily(
     "for t in nat mangle filter; do IPTABLES -t $t -F; IPTABLES -t $t -X; done; sleep 0.3; for t in nat mangle filter; do IPTABLES -t $t -F; done",

@@ -72,4 +72,16 @@ describe.skipIf(!canRun("rules for cgroups") || lacks !== undefined)("rules for 
       "endpoint 10.77.1.1 . tcp . 7000 is missing",
     ]);
   });
+
+  if (process.env["IRONMESH_TIER"] === "full")
+    test("do not hide a dormant table or a changed base chain", async () => {
+      await nft("add chain inet ironmesh hook_out { policy drop; }");
+      await nft("add table inet ironmesh { flags dormant; }");
+      const outcome = await run({ plan: planFor(newPath) });
+      expect(outcome).toMatchObject({ changed: true, after: [], listings: [] });
+      expect(outcome.before).toEqual([
+        "table inet ironmesh is dormant, so its rules see no packet",
+        expect.stringMatching(/^chain hook_out .* priority -101; policy drop;` instead of/),
+      ]);
+    });
 });

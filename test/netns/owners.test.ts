@@ -78,7 +78,8 @@ describe.skipIf(!can)("workloads whose user or slice is not there", () => {
         timers: clock,
         kernel: {
           packets: (counters) => counters.map(() => 0),
-          uses: () => 1,
+          chainState: () => "1",
+          isDormant: () => false,
           legacyEntries: () => undefined,
           routes: () => [],
           resetQuota: () => {},

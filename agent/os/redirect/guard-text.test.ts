@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
-import { COMMAND_BYTES_MAX, type GuardForm, guardCommands } from "./guard-text.ts";
+import { baseIn } from "../../base/nft-listing.ts";
+import { COMMAND_BYTES_MAX, type GuardForm, guardChains, guardCommands } from "./guard-text.ts";
 import type { AddressPort } from "./input.ts";
 import { nftText } from "./nft.ts";
 import type { RedirectPlan } from "./plan.ts";
@@ -69,13 +70,23 @@ test("what differs by elements alone is mended by elements alone", () => {
     ["endpoints_ip", new Set(["10.0.0.1 . tcp . 80"])],
     ["taken_ip", new Set(["10.0.0.20 . tcp . 8080"])],
   ]);
-  expect(guardCommands(plan, "held", { chains, sets })).toEqual([
+  const bases = new Map(guardChains(plan, "held").map(({ name, hook }) => [name, baseIn(hook)]));
+  const view = { isDormant: false, bases, chains, sets };
+  expect(guardCommands(plan, "held", view)).toEqual([
     "add element inet ironmesh_guard tcp_ports { 9090 }",
     "delete element inet ironmesh_guard tcp_ports { 22 }",
   ]);
+  const isReplaced = (hook: string, isDormant = false): boolean | undefined => {
+    const changed = { ...view, isDormant, bases: new Map(bases).set("hook_in", baseIn(hook)) };
+    return guardCommands(plan, "held", changed)[0]?.startsWith("delete table");
+  };
+  expect(isReplaced("type filter hook input priority -310;")).toBe(false);
+  expect(isReplaced("type filter hook input priority raw - 10; policy accept;")).toBe(false);
+  expect(isReplaced("type filter hook input priority -310; policy accept;", true)).toBe(true);
+  expect(isReplaced("type filter hook input priority 0; policy accept;")).toBe(true);
   // A rule that is not ours, or of another version: all is made anew.
   chains.get("hook_in")?.push("foreign");
-  expect(guardCommands(plan, "held", { chains, sets })[0]).toStartWith(
+  expect(guardCommands(plan, "held", view)[0]).toStartWith(
     "delete table inet ironmesh_guard; table inet ironmesh_guard { flags owner; ",
   );
 });

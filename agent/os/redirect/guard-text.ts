@@ -13,6 +13,7 @@ import {
 } from "./guard-shown.ts";
 import type { AddressPort } from "./input.ts";
 import { nftElement, portsText } from "./nft.ts";
+import { hookDifferences } from "./nft-hooks.ts";
 import type { TableView } from "./nft-kernel.ts";
 import type { RedirectPlan } from "./plan.ts";
 import {
@@ -385,6 +386,7 @@ function hasSkeleton(plan: RedirectPlan, form: GuardForm, view: TableView | unde
   return (
     view !== undefined &&
     view.chains.size === planned.length &&
+    hookDifferences(GUARD_TABLE[form], planned, view).length === 0 &&
     planned.every(
       ({ name, rules }) => view.chains.get(name)?.join() === rules.map(readStamp).join(),
     )

@@ -10,9 +10,16 @@ import {
 } from "./abilities.ts";
 import { FIREWALLD } from "./guard-asks.ts";
 import { endHolder, type HolderPlace, isHolderAlive, tellHolder } from "./guard-holder.ts";
-import { endpointCommands, GUARD_TABLE, type GuardForm, guardCommands } from "./guard-text.ts";
+import {
+  endpointCommands,
+  GUARD_TABLE,
+  type GuardForm,
+  guardChains,
+  guardCommands,
+} from "./guard-text.ts";
 import type { AddressPort, RedirectInput } from "./input.ts";
-import { readTable } from "./nft-kernel.ts";
+import { hookDifferences } from "./nft-hooks.ts";
+import { readTable, type TableView } from "./nft-kernel.ts";
 import { planRedirect, type RedirectPlan } from "./plan.ts";
 import { failure } from "./refusal.ts";
 import type { Runner } from "./runner.ts";
@@ -209,11 +216,21 @@ export async function guardDifferences(
   for (const form of forms) {
     const view = await readTable(runner, GUARD_TABLE[form]);
     if (!view.ok) return view;
-    if (view.value === undefined) found.push(`table ${GUARD_TABLE[form]} is missing`);
-    else if (guardCommands(plan, form, view.value).length > 0)
-      found.push(`table ${GUARD_TABLE[form]} is not as planned`);
+    found.push(...tableDifferences(plan, form, view.value));
   }
   return ok(found);
+}
+
+function tableDifferences(
+  plan: RedirectPlan,
+  form: GuardForm,
+  view: TableView | undefined,
+): string[] {
+  const table = GUARD_TABLE[form];
+  if (view === undefined) return [`table ${table} is missing`];
+  const hooks = hookDifferences(table, guardChains(plan, form), view);
+  if (hooks.length > 0) return hooks;
+  return guardCommands(plan, form, view).length > 0 ? [`table ${table} is not as planned`] : [];
 }
 
 export async function removeGuard(

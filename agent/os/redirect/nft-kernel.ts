@@ -3,20 +3,21 @@ import { isIpv6Text } from "../../base/ip-text.ts";
 import { parseListing } from "../../base/nft-listing.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import { NFT_TABLE, nftChains, nftElement, nftSet, nftText } from "./nft.ts";
+import { hookDifferences, type TableHooks } from "./nft-hooks.ts";
 import type { RedirectPlan } from "./plan.ts";
 import { failure } from "./refusal.ts";
 import type { Runner } from "./runner.ts";
 import { readStamp } from "./stamp.ts";
 
 /** What the kernel holds of one table. */
-export interface TableView {
+export interface TableView extends TableHooks {
   /** Stamps of each chain's rules, in order. */
   readonly chains: ReadonlyMap<string, readonly string[]>;
   /** `ADDRESS . PROTOCOL . PORT` by set. */
   readonly sets: ReadonlyMap<string, ReadonlySet<string>>;
 }
 
-/** nft lists a protocol by its number where the host has no /etc/protocols (IANA's numbers, RFC 5237). */
+/** nft lists a protocol by its number where the host has no /etc/protocols, and with `-n` (IANA's numbers, RFC 5237). */
 const PROTOCOLS: Readonly<Record<string, string>> = { 6: "tcp", 17: "udp" };
 const elementText = (key: readonly string[]): string =>
   key.map((part, at) => (at === 1 ? (PROTOCOLS[part] ?? part) : part)).join(" . ");
@@ -35,12 +36,13 @@ export async function readTable(
     for (const [name, elements] of one.value?.sets ?? []) sets.set(name, elements);
   }
   const chains = [...outline.chains].map(([name, rules]) => [name, rules.map(readStamp)] as const);
-  return ok({ chains: new Map(chains), sets });
+  return ok({ isDormant: outline.isDormant, bases: outline.bases, chains: new Map(chains), sets });
 }
 
 /** `what`: a table or one set, in nft's words. */
 async function list(runner: Runner, what: string): Promise<Result<TableView | undefined, string>> {
-  const argv = ["nft", "list", ...what.split(" ")];
+  // Priorities as numbers. `-y` asks for only that, but nft 0.9.0 refuses it.
+  const argv = ["nft", "-n", "list", ...what.split(" ")];
   const ran = await runner.run(argv);
   // A kernel without nf_tables holds no table either.
   if (ran.code !== 0)
@@ -49,8 +51,10 @@ async function list(runner: Runner, what: string): Promise<Result<TableView | un
       : err(failure(argv, ran));
   const listed = parseListing(ran.stdout);
   if (!listed.ok) return listed;
-  const { chains = [], sets = [] } = listed.value[0] ?? {};
+  const { isDormant = false, chains = [], sets = [] } = listed.value[0] ?? {};
   return ok({
+    isDormant,
+    bases: new Map(chains.map(({ name, base }) => [name, base])),
     chains: new Map(chains.map(({ name, rules }) => [name, rules.map(readStamp)])),
     sets: new Map(
       [...sets].map(([name, all]) => [name, new Set(all.map(({ key }) => elementText(key)))]),
@@ -76,9 +80,11 @@ const differences = (plan: RedirectPlan, table: TableView | undefined): string[]
     ? [`table ${NFT_TABLE} is missing`]
     : [...chainDifferences(plan, table), ...setDifferences(plan, table)];
 
-function chainDifferences(plan: RedirectPlan, { chains }: TableView): string[] {
+function chainDifferences(plan: RedirectPlan, table: TableView): string[] {
+  const { chains } = table;
   const planned = nftChains(plan);
-  const found: string[] = [];
+  const hooks = planned.map(({ name, type }) => ({ name, hook: type }));
+  const found = hookDifferences(NFT_TABLE, hooks, table);
   for (const { name, lines } of planned) {
     const now = chains.get(name);
     const wanted = lines.map(readStamp).join(" ");

@@ -92,7 +92,7 @@ test("what nft lists becomes chains with what they do", () => {
     { name: "out", base, rules: [asking, "tcp dport vmap { 80 : jump way, 81 : return }"] },
     { name: "way", rules: ["tcp dport 80 redirect to :1"] },
   ];
-  expect(nftChainsOf({ name: "inet mine", chains, sets: new Map() })).toEqual([
+  expect(nftChainsOf({ name: "inet mine", isDormant: false, chains, sets: new Map() })).toEqual([
     {
       ...{ table: "inet mine", name: "out", hook: "output", type: "nat", priority: -150 },
       ...{ turns: [], calls: ["way"] },

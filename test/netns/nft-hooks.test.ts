@@ -1,0 +1,86 @@
+// A table can hold every planned rule and still see no packet: it is dormant, or its base chains hook in elsewhere.
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { applyGuarded, guardedStatus } from "../../agent/os/redirect/guarded.ts";
+import { type Actor, AGENT_UID, canRun, HOST, Lab } from "./lab.ts";
+import { APP_PORT, BACKENDS, planned, REVIEWS_UID } from "./redirect-plan.ts";
+
+const can = process.env["IRONMESH_TIER"] === "full" && canRun("hooks of nft tables");
+const REDIRECT = "inet ironmesh";
+const COPY = "inet ironmesh_guard_copy";
+
+if (can)
+  describe("hooks of nft tables", () => {
+    const plan = planned(BACKENDS[2]);
+    let lab: Lab;
+    let peer: Actor;
+    let app: Actor;
+    const nft = async (...words: string[]): Promise<string> => {
+      const ran = await lab.runner.run(["nft", ...words]);
+      expect(ran.stderr).toBe("");
+      return ran.stdout;
+    };
+    const status = async (): Promise<string> => {
+      const found = await guardedStatus(plan, lab.runner);
+      return found.ok ? found.value.join("\n") : found.error;
+    };
+    const apply = () => applyGuarded(plan, undefined, lab.guard, lab.runner);
+    /** The second apply must change nothing, or the agent would rewrite its rules for ever. */
+    const expectRepair = async (): Promise<void> => {
+      expect(await apply()).toMatchObject({ value: { hasChanged: true } });
+      expect(await status()).toBe("");
+      expect(await apply()).toMatchObject({ value: { hasChanged: false } });
+    };
+    const reachesApp = async (): Promise<boolean> => {
+      await app.ask({ act: "forget" });
+      const dialled = await peer.ask({ act: "dial", address: HOST.ip, port: APP_PORT, times: 1 });
+      expect(dialled).toEqual({ connected: 1 });
+      return `accepted ${APP_PORT}` in (await app.ask<object>({ act: "seen" }));
+    };
+
+    beforeAll(async () => {
+      lab = await Lab.up();
+      [peer, app] = await Promise.all([lab.actor("peer", 0), lab.actor("host", REVIEWS_UID)]);
+      const agent = await lab.actor("host", AGENT_UID);
+      await app.ask({ act: "listenPlain", address: "::", port: APP_PORT });
+      await agent.ask({ act: "listenRedirected", address: "::", port: 15_006 });
+      await expectRepair();
+    });
+    afterAll(() => lab.down());
+
+    test("dormant tables let plaintext pass, are named, and are replaced", async () => {
+      // Only its holder can change the held guard.
+      for (const pid of await lab.holders()) process.kill(pid, "SIGKILL");
+      await lab.holdersEnded();
+      for (const table of [REDIRECT, COPY]) await nft(`add table ${table} { flags dormant; }`);
+      expect(await reachesApp()).toBe(true);
+      const found = await status();
+      await expectRepair();
+      expect(await reachesApp()).toBe(false);
+      expect(await nft("list", "ruleset")).not.toContain("dormant");
+      for (const table of [REDIRECT, COPY]) expect(found).toContain(`table ${table} is dormant`);
+    });
+
+    const CHANGES = {
+      type: ["type nat hook output", "type filter hook output"],
+      hook: ["type nat hook output", "type nat hook input"],
+      priority: [/(type nat hook output priority) [^;]+/, "$1 7"],
+      policy: [/(type nat hook output .*) accept/, "$1 drop"],
+      "lack of a hook": [/type nat hook output .*/, ""],
+    } as const;
+    for (const [what, [from, to]] of Object.entries(CHANGES))
+      test(`a base chain's ${what} is named and restored`, async () => {
+        const changed = (await nft("list", "table", ...COPY.split(" "))).replace(from, to);
+        const loaded = await lab.runner.run(["nft", "-f", "-"], `delete table ${COPY}\n${changed}`);
+        expect(loaded.stderr).toBe("");
+        expect(await status()).toMatch(
+          /^chain hook_out of table inet ironmesh_guard_copy has .* instead of `type nat hook output priority -99; policy accept;`$/,
+        );
+        await expectRepair();
+      });
+
+    test("the redirect's base chains are compared too", async () => {
+      await nft(`add chain ${REDIRECT} hook_out { policy drop; }`);
+      expect(await status()).toMatch(/^chain hook_out of table inet ironmesh has .* policy drop;`/);
+      await expectRepair();
+    });
+  });
