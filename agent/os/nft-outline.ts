@@ -88,7 +88,12 @@ function baseOf(chain: Attributes): ChainBase | undefined {
   };
 }
 
-function dump(type: number, table: string): readonly Attributes[] | undefined {
+/** Undefined: the kernel refused, or gave no whole answer. */
+export function dump(
+  type: number,
+  table: string,
+  ask = askKernel,
+): readonly Attributes[] | undefined {
   for (let tries = 0; tries < TRIES_MAX; tries++) {
     const answers = ask(message(type, REQUEST | NLM_F_DUMP, INET, encode([TABLE, text(table)])));
     // What follows a refusal is the rest of an earlier dump.
@@ -104,7 +109,7 @@ function dump(type: number, table: string): readonly Attributes[] | undefined {
 }
 
 /** All messages of the answer. The kernel queues each datagram of a dump within the call before it, so an empty queue is the end. */
-function ask(question: Buffer): readonly Buffer[] {
+function askKernel(question: Buffer): readonly Buffer[] {
   const libc = openLibc();
   if (fd < 0) fd = openNetfilter(libc);
   if (fd < 0) return [];
