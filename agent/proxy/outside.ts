@@ -34,7 +34,8 @@ const PREFIX_BYTES = 5;
 const WARN_EVERY_MS = 60_000;
 const NONE = { count: 0, sinceMs: 0 };
 /** An authority that leaves so many questions of a thread unanswered, and answered none for so long, is dead: it must not take the room of all
- *  requests that wait. One that answers is asked, however many ask: else a crowd would get by one that fails open. */
+ *  requests that wait. One that answers is asked, however many ask: else a crowd would get by one that fails open.
+ *  It is dead only for workloads whose own questions it ignores too, because a writer's DestinationRule can hold up those of one workload. */
 export const UNANSWERED_MAX = 1_024;
 const SILENT_MS = 1_000;
 const NOTHING = new Uint8Array(0);
@@ -55,6 +56,7 @@ export class Outside {
   /** The question that is being asked: it is on its way before the next one is written. */
   #bytes = new Uint8Array(0);
   readonly #warnedMs = new Map<string, number>();
+  /** By the authority's name, and by that with a workload's. */
   readonly #unanswered = new Map<string, { count: number; sinceMs: number }>();
   /** By the snapshot that stands: each workload with its authorities, as text. */
   #workloads: readonly (readonly [name: string, authorities: readonly string[]])[] = [];
@@ -93,7 +95,7 @@ export class Outside {
       isHead: authority.form === "http" && check.head.isHead,
       before,
     };
-    if (this.#isDead(authority))
+    if (this.#isDead(authority, about.workload))
       return new OutsideQuestion(about, err(`leaves ${UNANSWERED_MAX} questions unanswered`), this);
     const length = QUESTION_BYTES_MAX + BODY_GROWS_BY * (check.body?.content.length ?? 0);
     if (this.#bytes.length === 0) this.#bytes = new Uint8Array(QUESTION_BYTES_MAX + EDIT_ROOM);
@@ -104,22 +106,32 @@ export class Outside {
     return new OutsideQuestion(about, start < 0 ? ok(UNASKABLE) : send, this);
   }
 
-  #isDead({ name }: Authority): boolean {
-    const { count, sinceMs } = this.#unanswered.get(name) ?? NONE;
-    return count >= UNANSWERED_MAX && this.deps.clock.nowMs() - sinceMs >= SILENT_MS;
+  #isDead({ name }: Authority, workload: string | undefined): boolean {
+    return this.#ignores(name, UNANSWERED_MAX) && this.#ignores(`${name} ${workload}`, 1);
   }
 
-  asked({ name }: Authority): void {
-    const { count, sinceMs } = this.#unanswered.get(name) ?? NONE;
-    const now = { count: count + 1, sinceMs: count === 0 ? this.deps.clock.nowMs() : sinceMs };
-    this.#unanswered.set(name, now);
+  #ignores(key: string, countMin: number): boolean {
+    const { count, sinceMs } = this.#unanswered.get(key) ?? NONE;
+    return count >= countMin && this.deps.clock.nowMs() - sinceMs >= SILENT_MS;
+  }
+
+  asked({ name }: Authority, workload: string | undefined): void {
+    this.#count(name, 1, false);
+    this.#count(`${name} ${workload}`, 1, false);
   }
 
   /** `isAnswered`: or nobody waits for it any more. */
-  over({ name }: Authority, isAnswered: boolean): void {
-    const { count, sinceMs } = this.#unanswered.get(name) ?? NONE;
-    const now = { count: count - 1, sinceMs: isAnswered ? this.deps.clock.nowMs() : sinceMs };
-    this.#unanswered.set(name, now);
+  over({ name }: Authority, workload: string | undefined, isAnswered: boolean): void {
+    this.#count(name, -1, isAnswered);
+    this.#count(`${name} ${workload}`, -1, isAnswered);
+  }
+
+  #count(key: string, change: number, isAnswered: boolean): void {
+    const before = this.#unanswered.get(key);
+    const count = (before?.count ?? 0) + change;
+    const sinceMs = before === undefined || isAnswered ? this.deps.clock.nowMs() : before.sinceMs;
+    if (count === 0) this.#unanswered.delete(key);
+    else this.#unanswered.set(key, { count, sinceMs });
   }
 
   /** Counts what came of it, and says in the log why an authority is of no use, once a minute. */
@@ -244,7 +256,7 @@ export class OutsideQuestion implements Held {
       this.#answer = this.#read(bytes);
       goOn();
     });
-    this.#outside.asked(this.authority);
+    this.#outside.asked(this.authority, this.#workload);
     this.#send(this.#call);
     this.#send = undefined; // and what it sent
   }
@@ -253,7 +265,7 @@ export class OutsideQuestion implements Held {
     if (this.#call === undefined) return;
     this.#call.cancel();
     this.#call = undefined;
-    this.#outside.over(this.authority, this.#answer !== undefined);
+    this.#outside.over(this.authority, this.#workload, this.#answer !== undefined);
   }
 
   isOutdated(): boolean {

@@ -8,6 +8,7 @@ import {
   TracedMesh,
   telemetryDocument,
 } from "../../test/support/traced-mesh.ts";
+import { UNANSWERED_MAX } from "./outside.ts";
 
 const KEY = "s3cret";
 const documentOf = (kind: string, namespace: string, spec: string): string => `---
@@ -65,4 +66,54 @@ test("a check goes to another endpoint when one refuses its connection", () => {
   serve(mesh, 80);
   for (let i = 0; i < 10; i++) mesh.ask([], REQUEST);
   expect(mesh.heads).toHaveLength(10);
+});
+
+/** A second workload on the server's host. The writer's rule does not select it, as it would not select one of another namespace. */
+const NEIGHBOUR = `---
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: neighbour, namespace: default }
+spec:
+  hosts: [server-vm]
+  serviceAccount: server
+  process: { user: neighbour }
+  services: [{ name: neighbour, ports: [{ port: 80, targetPort: 8081, protocol: HTTP }] }]
+`;
+const writersRule = (policy: string): string =>
+  documentOf(
+    "DestinationRule",
+    "default",
+    `{ host: opa.example, workloadSelector: { matchLabels: { app: server } }, trafficPolicy: { ${policy} } }`,
+  );
+const GET = "GET /a HTTP/1.1\r\nhost: a\r\n\r\n";
+
+function neighboursAnswer(mesh: TracedMesh): string {
+  serve(mesh, 8081, answerEach(OK), "10.0.0.2");
+  const client = mesh.dial("neighbour.default.mesh", 80);
+  client.send(GET);
+  mesh.clock.pass(500);
+  return client.text;
+}
+
+test("checks that wait behind a writer's limit do not make the authority dead for others", () => {
+  const limit =
+    "connectionPool: { tcp: { maxConnections: 1 }, http: { http1MaxPendingRequests: 9999 } }";
+  const mesh = new TracedMesh(CUSTOM + NEIGHBOUR + writersRule(limit), providers("192.0.2.1"));
+  // The writer's app can hold the one connection, by a request that it never ends.
+  serve(mesh, 80, (end, nth) => (nth === 0 ? undefined : answerEach(OK)(end, nth)));
+  for (let i = 0; i < UNANSWERED_MAX; i++) mesh.dial("server.default.mesh", 80).send(GET);
+  mesh.clock.pass(1_500);
+  expect(neighboursAnswer(mesh)).toStartWith("HTTP/1.1 200");
+});
+
+test("failures that a writer's rule causes do not eject the authority for others", () => {
+  const outlier = "outlierDetection: { consecutive5xxErrors: 1, maxEjectionPercent: 100 }";
+  const spec = `{ host: opa.example, trafficPolicy: { ${outlier} } }`;
+  const rules = documentOf("DestinationRule", "security", spec) + writersRule(outlier);
+  const mesh = new TracedMesh(CUSTOM + NEIGHBOUR + rules, providers("192.0.2.1"));
+  // A rule can cause this answer: it may leave out the TLS or the PROXY header that the authority expects.
+  serve(mesh, 80, (end, nth) => answerEach(nth === 0 ? OK.replace("200", "500") : OK)(end, nth));
+  mesh.ask([], REQUEST);
+  expect(mesh.heads).toEqual([]);
+  expect(neighboursAnswer(mesh)).toStartWith("HTTP/1.1 200");
 });

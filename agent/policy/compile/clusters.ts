@@ -442,7 +442,8 @@ export class Clusters {
     };
   }
 
-  /** Ejections and their counts belong to the outlier policy that makes them: clusters with different ones share no endpoint. */
+  /** Ejections and their counts belong to the outlier policy that makes them: clusters with different ones share no endpoint.
+   *  Nor do rules of different namespaces: a writer's rule can make its calls fail, and must not eject for others. */
   #endpoint(made: {
     readonly id: string;
     readonly address: string;
@@ -452,9 +453,10 @@ export class Clusters {
     readonly source: EndpointSource;
     readonly mesh: MeshRoute | undefined;
     readonly policy: ClusterPolicy;
+    readonly rule: MergedRule | undefined;
   }): number {
-    const { id, address, port, isUdp, service, source, mesh } = made;
-    const outlier = made.policy.outlier === undefined ? "" : JSON.stringify(made.policy.outlier);
+    const { id, address, port, isUdp, service, source, mesh, policy, rule } = made;
+    const outlier = policy.outlier ? `${rule?.namespace}${JSON.stringify(policy.outlier)}` : "";
     const { lookup } = source;
     const kind = `${isUdp ? "|udp" : ""}${lookup === undefined ? "" : `|${lookup}`}`;
     const key = `${service.host}|${id}|${mesh?.serverName ?? "plain"}|${outlier}${kind}`;
