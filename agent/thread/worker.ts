@@ -488,11 +488,11 @@ function suffer(loop: Loop, fault: ThreadFault): void {
 
 const TOILS_FOR_MS = 2_000;
 const TOIL_MS = 20;
-/** Busy, but for its other events. */
+/** Keeps the thread busy, and lets it serve its events in between. A timer would leave it idle for a third of the time. */
 function toil(loop: Loop, untilMs: number): void {
   const pauseAt = performance.now() + TOIL_MS;
   while (performance.now() < pauseAt);
-  if (loop.nowMs() < untilMs) loop.wheel.after(1, () => toil(loop, untilMs));
+  if (loop.nowMs() < untilMs) loop.again({ onReady: () => toil(loop, untilMs) });
 }
 
 interface Wire {
