@@ -233,6 +233,9 @@ function checkResponses(one: ProxyCase, hop: Hop, app: App): Shown[] {
     } else if (isCut(details)) {
       checkCut(hop, rest, tries);
       rest = "";
+    } else if (isOvertaken(hop, rest, record, records, tries)) {
+      if (isApps(record)) checkCut(hop, rest, tries);
+      return answers;
     } else {
       insist(!isApps(record) || isPeers, "no answer of the app", rest, tries, record);
       rest = takeOwn(rest, method, code, tries);
@@ -240,6 +243,21 @@ function checkResponses(one: ProxyCase, hop: Hop, app: App): Shown[] {
   }
   insist(rest === "", "bytes behind the last answer", rest, hop.client.text, records);
   return answers;
+}
+
+/** A later pipelined answer was cut by a reset, which discards the bytes of this one that were still on their way (record 23). */
+function isOvertaken(
+  hop: Hop,
+  text: string,
+  record: Record<string, unknown>,
+  records: readonly Record<string, unknown>[],
+  tries: readonly Seen[],
+): boolean {
+  const last = records.at(-1);
+  const isLaterCut = last !== record && isCut(String(last?.["response_code_details"]));
+  if (!isLaterCut || !hop.wasCut) return false;
+  const method = String(record["method"] ?? "GET");
+  return takeMessage(takeInterims(text, tries), "response", method)?.isWhole !== true;
 }
 
 const isApps = (record: Record<string, unknown>): boolean =>
