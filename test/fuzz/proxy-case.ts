@@ -224,7 +224,6 @@ function checkResponses(one: ProxyCase, hop: Hop, app: App): Shown[] {
     const details = String(record["response_code_details"]);
     const code = record["response_code"];
     const method = String(record["method"] ?? "GET");
-    const isPeers = peers.some((other) => other["response_code"] === code && !isApps(other));
     if (isApps(record) && isAnswered(rest, tries)) {
       const before = takeInterims(rest, tries);
       rest = takeAnswered(rest, tries);
@@ -234,10 +233,9 @@ function checkResponses(one: ProxyCase, hop: Hop, app: App): Shown[] {
       checkCut(hop, rest, tries);
       rest = "";
     } else if (isOvertaken(hop, rest, record, records, tries)) {
-      if (isApps(record)) checkCut(hop, rest, tries);
       return answers;
     } else {
-      insist(!isApps(record) || isPeers, "no answer of the app", rest, tries, record);
+      insist(isAgents(record, peers), "no answer of the app", rest, tries, record);
       rest = takeOwn(rest, method, code, tries);
     }
   }
@@ -257,8 +255,15 @@ function isOvertaken(
   const isLaterCut = last !== record && isCut(String(last?.["response_code_details"]));
   if (!isLaterCut || !hop.wasCut) return false;
   const method = String(record["method"] ?? "GET");
-  return takeMessage(takeInterims(text, tries), "response", method)?.isWhole !== true;
+  if (takeMessage(takeInterims(text, tries), "response", method)?.isWhole === true) return false;
+  if (isApps(record)) checkCut(hop, text, tries);
+  return true;
 }
+
+/** The answer is this agent's own, or that of the agent behind it. */
+const isAgents = (record: Record<string, unknown>, peers: readonly Record<string, unknown>[]) =>
+  !isApps(record) ||
+  peers.some((other) => other["response_code"] === record["response_code"] && !isApps(other));
 
 const isApps = (record: Record<string, unknown>): boolean =>
   record["response_code_details"] === "via_upstream";
