@@ -196,12 +196,13 @@ test.skipIf(!isHere)("an update goes host by host, and calls go on", async () =>
   await machine("c").sh(
     "rm -f /tmp/stop; systemd-run -q --unit=calls bash -c 'while [ ! -e /tmp/stop ]; do curl -s -m 15 -o /dev/null -w \"%{http_code}\\n\" http://productpage:9080/productpage >> /tmp/calls; done'",
   );
-  expectGood(await play("ansible/site.yml", "-e", `mesh_binary=${newer}`));
+  const recap = await play("ansible/site.yml", "-e", `mesh_binary=${newer}`);
   const answers = (
     await machine("c").sh(
       "touch /tmp/stop; while systemctl -q is-active calls; do sleep 0.1; done; cat /tmp/calls",
     )
   ).split("\n");
+  expectGood(recap); // Only now: calls that went on would slow the later tests.
   const failed = answers.filter((answer) => answer !== "200");
   console.log(`rolling update: ${answers.length} calls meanwhile, ${failed.length} failed`);
   expect(answers.length).toBeGreaterThan(20);
