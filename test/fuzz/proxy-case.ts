@@ -224,6 +224,7 @@ function checkResponses(one: ProxyCase, hop: Hop, app: App): Shown[] {
     const details = String(record["response_code_details"]);
     const code = record["response_code"];
     const method = String(record["method"] ?? "GET");
+    const isPeers = peers.some((other) => other["response_code"] === code && !isApps(other));
     if (isApps(record) && isAnswered(rest, tries)) {
       const before = takeInterims(rest, tries);
       rest = takeAnswered(rest, tries);
@@ -232,38 +233,14 @@ function checkResponses(one: ProxyCase, hop: Hop, app: App): Shown[] {
     } else if (isCut(details)) {
       checkCut(hop, rest, tries);
       rest = "";
-    } else if (isOvertaken(hop, rest, record, records, tries)) {
-      return answers;
     } else {
-      insist(isAgents(record, peers), "no answer of the app", rest, tries, record);
+      insist(!isApps(record) || isPeers, "no answer of the app", rest, tries, record);
       rest = takeOwn(rest, method, code, tries);
     }
   }
   insist(rest === "", "bytes behind the last answer", rest, hop.client.text, records);
   return answers;
 }
-
-/** A later pipelined answer was cut by a reset, which discards the bytes of this one that were still on their way (record 23). */
-function isOvertaken(
-  hop: Hop,
-  text: string,
-  record: Record<string, unknown>,
-  records: readonly Record<string, unknown>[],
-  tries: readonly Seen[],
-): boolean {
-  const last = records.at(-1);
-  const isLaterCut = last !== record && isCut(String(last?.["response_code_details"]));
-  if (!isLaterCut || !hop.wasCut) return false;
-  const method = String(record["method"] ?? "GET");
-  if (takeMessage(takeInterims(text, tries), "response", method)?.isWhole === true) return false;
-  if (isApps(record)) checkCut(hop, text, tries);
-  return true;
-}
-
-/** The answer is this agent's own, or that of the agent behind it. */
-const isAgents = (record: Record<string, unknown>, peers: readonly Record<string, unknown>[]) =>
-  !isApps(record) ||
-  peers.some((other) => other["response_code"] === record["response_code"] && !isApps(other));
 
 const isApps = (record: Record<string, unknown>): boolean =>
   record["response_code_details"] === "via_upstream";
