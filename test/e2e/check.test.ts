@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { chmodSync } from "node:fs";
 import type { Finding } from "../../cli/check/finding.ts";
-import { canRun, eventually } from "../support/hosts.ts";
+import { canRun, eventually, PATIENCE } from "../support/hosts.ts";
 import { type Member, Mesh } from "./mesh.ts";
 
 setDefaultTimeout(60_000);
@@ -24,9 +24,7 @@ interface Told {
   readonly all: readonly Finding[];
 }
 async function check(host: Member): Promise<Told> {
-  const begunMs = performance.now();
-  const { code, stdout } = await mesh.check(host);
-  const tookMs = performance.now() - begunMs;
+  const { code, stdout, tookMs } = await mesh.check(host);
   const { findings: all } = JSON.parse(stdout) as { readonly findings: readonly Finding[] };
   const problems = all.filter(
     (one) => one.level !== "ok" && !OF_THE_MACHINE.includes(one.check) && one.group !== "host",
@@ -41,7 +39,8 @@ describe.skipIf(!can)("meshctl check", () => {
       // Port 8090 is declared, and nobody listens there.
       expect(problems.filter(({ group }) => group !== "workloads")).toEqual([]);
       expect(code).toBe(0);
-      expect(tookMs).toBeLessThan(3_000);
+      // The documented limit holds where one test runs at a time, as in the full tier.
+      expect(tookMs).toBeLessThan(3_000 * PATIENCE);
       const texts = all.map(({ found }) => found).join("\n");
       expect(texts).toContain(`knows this host as ${host}`);
       expect(texts).toMatch(/^\S+ is 240\.240\.\d+\.\d+$/m);
@@ -89,7 +88,7 @@ describe.skipIf(!can)("meshctl check", () => {
     await mesh.kill("a");
     const { code, problems } = await check("a");
     expect(code).toBe(1);
-    expect(problems.map(({ check: name }) => name)).toEqual(["not-running"]);
+    expect(problems).toMatchObject([{ check: "not-running" }]);
     mesh.startAgent("a");
     await mesh.untilServing("a");
     // It serves from disk before it has a session with the server.

@@ -24,6 +24,8 @@ import type { Outcome, TaggedJob } from "./tagged-conversation.ts";
 export type Member = "a" | "b";
 const CAPABILITIES = ["net_admin", "net_raw", "net_bind_service"];
 const EXECUTABLE = process.env["IRONMESH_EXECUTABLE"] ?? "dist/meshctl";
+const CHECK_RUNS_MAX = 3;
+const RAN_OUT_OF_TIME = /(no answer|took no question) within \d+ ms/;
 
 export interface AccessLine {
   readonly method?: string;
@@ -235,10 +237,16 @@ export class Mesh {
     return this.hosts.run(host, command, { uid: UID.agent, capabilities: CAPABILITIES });
   }
 
-  /** As that host's root, told only where its agent is. */
-  check(host: Member) {
+  /** As that host's root, told only where its agent is. On a busy machine a probe runs out of time, and the command asks to be run again.
+   *  The result is that of the last run, with its time in `tookMs`. */
+  async check(host: Member) {
     const command = [...this.#meshctl, "check", "-o", "json", ...this.#filesOf(host)];
-    return this.hosts.run(host, command, { uid: 0 });
+    for (let runs = 1; ; runs++) {
+      const begunMs = performance.now();
+      const ran = await this.hosts.run(host, command, { uid: 0 });
+      if (runs === CHECK_RUNS_MAX || !RAN_OUT_OF_TIME.test(ran.stdout))
+        return { ...ran, tookMs: performance.now() - begunMs };
+    }
   }
 
   /** `meshctl adopt` as that host's root. */

@@ -212,8 +212,8 @@ export function removeLeftovers(): void {
     if (!existsSync(`/proc/${pid}`)) removeNamespace(name);
 }
 
-/** Times the usual wait, where what is waited for starts more slowly: under another runtime. */
-const PATIENCE = Number(process.env["IRONMESH_PATIENCE"] ?? 1);
+/** A factor for time limits, where programs run more slowly: beside other tests, or under another runtime. */
+export const PATIENCE = Number(process.env["IRONMESH_PATIENCE"] ?? 1);
 
 export async function eventually<T>(
   what: string,
