@@ -171,23 +171,20 @@ test("an agent that has everything is sent nothing when it comes back, and only 
   again.socket.close();
 });
 
-test("a change reaches a connected agent within 50 ms of being asked for", async () => {
+// push/hub.test.ts shows on virtual time that the push does not wait.
+test("each change is pushed to a connected agent as the next version, without being asked for", async () => {
   const agent = new TestAgent(registry, await joined("vm-fast", []));
   await agent.opened();
   agent.hello("vm-fast");
   const { manifest } = await agent.manifest();
   agent.say({ type: "ack", epoch: manifest.epoch, version: manifest.version });
-  const times: number[] = [];
   for (let i = 0; i < 10; i++) {
-    const startedMs = performance.now();
     const applied = operate("POST", "/v1/apply", { documents: [workload(`fast-${i}`, "vm-fast")] });
     const { manifest: next } = await agent.manifest();
-    times.push(performance.now() - startedMs);
+    expect(next.version).toBe(manifest.version + i + 1);
     agent.say({ type: "ack", epoch: next.epoch, version: next.version });
     await applied;
   }
-  // The best of ten: a loaded machine must not fail it, a poll interval would.
-  expect(Math.min(...times)).toBeLessThan(50);
   agent.socket.close();
 });
 
