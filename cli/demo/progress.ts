@@ -8,15 +8,20 @@ export class Progress {
   readonly #startedMs = performance.now();
   #hasLine = false;
   #isClosed = false;
+  #lastStep = "";
 
   constructor(out: WriteStream) {
     this.#out = out;
   }
 
-  /** What is being done now. On a terminal it replaces what was said before. */
+  /** What is being done now. On a terminal it replaces what was said before. Elsewhere a repeated step is written once. */
   step(text: string): void {
     if (this.#isClosed) return;
-    if (!this.#out.isTTY) return void this.#out.write(`... ${text}\n`);
+    if (!this.#out.isTTY) {
+      if (text !== this.#lastStep) this.#out.write(`... ${text}\n`);
+      this.#lastStep = text;
+      return;
+    }
     this.#out.write(`\r\u001b[K${colors.dim(this.#oneLine(`${this.#elapsed()}  ${text}`))}`);
     this.#hasLine = true;
   }
