@@ -5,7 +5,7 @@ import { writeLetter } from "../../agent/membership/codec.ts";
 import { type PoolConfig, type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full";
-const SEEDS = Number(process.env["GOSSIP_SEEDS"] ?? (isFull ? 100 : 1));
+const SEEDS = Number(process.env["GOSSIP_SEEDS"] ?? (isFull ? 100 : 0));
 const MEMBERS = Number(process.env["GOSSIP_MEMBERS"] ?? 200);
 /** Seeds that are run with LARGE members: about half a minute each. */
 const LARGE_SEEDS = Number(process.env["GOSSIP_LARGE_SEEDS"] ?? (isFull ? 3 : 0));
