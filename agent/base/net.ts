@@ -34,6 +34,9 @@ export interface Stream {
   close(): void;
   /** Closes with RST where the transport has one. */
   reset(): void;
+  /** Whether reset() would now discard bytes that write() took, not counting the last `exceptBytes`. In doubt it says yes, until the peer
+   *  has acknowledged everything. Costs a system call. Absent where a reset travels behind the data. */
+  hasUndelivered?(exceptBytes: number): boolean;
   /** From now on the peer gets a reset if this process dies, instead of a FIN that looks like a complete stream. Plain TCP alone has it. */
   resetIfAbandoned?(): void;
   /** Lets go of its descriptor, if `mayGo` says so: no event follows here. False: something is under way. Plain TCP alone has it. */

@@ -82,6 +82,9 @@ function readInfo({ arena, at }: Room, fd: number) {
   };
 }
 
+/** Written and not acknowledged by the peer, whether sent or not. -1: the kernel does not say. */
+export const unackedBytes = (room: Room, fd: number): number => queued(room, fd, SIOCOUTQ);
+
 function queued({ arena, at }: Room, fd: number, request: number): number {
   const got = moreLibc().ioctl(fd, request, arena.base + at + VALUE_AT);
   return got === 0 ? (arena.words[(at + VALUE_AT) >> 2] as number) : -1;

@@ -29,7 +29,13 @@ import {
   SHUT_WR,
 } from "./libc.ts";
 import { type Loop, RECEIVE_AT, SCRATCH_AT, SCRATCH_BYTES, type Watcher } from "./loop.ts";
-import { endShared, readCounters, resetShared, setResetByDefault } from "./shared-socket.ts";
+import {
+  endShared,
+  readCounters,
+  resetShared,
+  setResetByDefault,
+  unackedBytes,
+} from "./shared-socket.ts";
 import { localEndText, setResetOnClose, takeError } from "./socket.ts";
 import { NOT_RUN } from "./uring.ts";
 
@@ -409,6 +415,13 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
 
   reset(): void {
     if (!this.#isOver) this.#abort();
+  }
+
+  hasUndelivered(exceptBytes: number): boolean {
+    if (this.#writing === "queued") this.#loop.batch?.run();
+    if (!this.isOpen || this.#writing === "failed") return false;
+    const unsentBytes = this.#rest?.unsent?.length ?? 0;
+    return unackedBytes(this.#loop.room, this.fd) + unsentBytes > exceptBytes;
   }
 
   #abort(): void {

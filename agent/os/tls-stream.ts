@@ -8,6 +8,7 @@ import { certificateFacts } from "./client-certificate.ts";
 import { type Loop, RECEIVE_AT, RECEIVE_BYTES } from "./loop.ts";
 import { giveBack } from "./memory.ts";
 import { leaveToKernel, PeerWatch, type Watched } from "./peer-watch.ts";
+import { unackedBytes } from "./shared-socket.ts";
 import { localEnd, localEndText, setLiveness } from "./socket.ts";
 
 export interface PeerCertificate {
@@ -267,6 +268,12 @@ export class TlsStream implements Stream, Watched {
       leaveToKernel(this.#loop, this.#socket.fd);
     }
     this.#socket?.end();
+  }
+  /** The kernel counts encrypted bytes, so none can be excepted. An agent pipelines no requests: it has every earlier answer. */
+  hasUndelivered(): boolean {
+    if (this.#isWatched || !this.isOpen || this.#socket === undefined) return false;
+    this.#loop.batch?.run(); // on Deno the records go through a TcpStream
+    return unackedBytes(this.#loop.room, this.#socket.fd) > 0;
   }
   reset(): void {
     if (this.#isClosed) return;

@@ -133,6 +133,13 @@ export class MemoryStream implements Stream {
     if (far !== undefined) this.#fabric.later(() => far.die({ is: "failed", code: "ECONNRESET" }));
   }
 
+  /** The far end's inbox stands for the kernel's send queue: a reset discards it. */
+  hasUndelivered(exceptBytes: number): boolean {
+    const far = this.#far;
+    if (!this.isOpen || this.mesh !== undefined || far?.isOpen !== true) return false;
+    return far.#inboxBytes > exceptBytes;
+  }
+
   die(reason: CloseReason): void {
     if (!this.isOpen) return;
     this.isOpen = false;

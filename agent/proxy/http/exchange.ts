@@ -63,7 +63,8 @@ export interface Downstream extends Requester, Receiver {
   recordMessages(exchange: Exchange): void;
   /** The exchange's deadline ran. */
   requestDue(): void;
-  cut(): void;
+  /** The request at hand cannot be completed: resets the connection, but not before earlier answers have arrived. */
+  breakOff(): void;
 }
 
 export class Exchange implements Due, Asker {
@@ -508,7 +509,13 @@ export class Exchange implements Due, Asker {
     this.flags = flag;
     this.details = FAILURES.upstream_cut.details;
     this.#finish();
-    this.connection.cut();
+    this.connection.breakOff();
+  }
+
+  /** A lower bound of the bytes of this answer that the client's stream took. HTTP/1.0 gets fewer than responseBytes counts: no chunks. */
+  get writtenBytesMin(): number {
+    const { speaksOld, unsentBytes } = this.response;
+    return speaksOld ? 0 : Math.max(0, this.responseBytes - unsentBytes);
   }
 
   /** The client is gone: nobody to answer. `isUndecided`: it waited for a decision. */

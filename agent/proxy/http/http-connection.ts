@@ -2,7 +2,7 @@
 // when the answer before it is out. Bytes of the next request wait, unread, until then. What only a request under way needs lies in
 // an Exchange that is borrowed for it: an idle connection is this object and its stream (112 bytes each), and has no deadline.
 //
-//   head -> body -> answering -> head ...      any -> closed, if need be by way of Lingering
+//   head -> body -> answering -> head ...      any -> closed, if need be by way of Lingering or LateReset
 //   head -> held -> head                       the request waits for its decision (held-request.ts)
 import { type CloseReason, EDIT_ROOM, type Stream } from "../../base/net.ts";
 import { readPlace } from "../../base/place.ts";
@@ -14,6 +14,7 @@ import { NEED_MORE } from "../../protocol/http1/refusal.ts";
 import type { Greetings, Greets } from "../connection/greeting.ts";
 import { Guarded } from "../connection/guarded.ts";
 import { HeldBytes } from "../connection/held-bytes.ts";
+import { LateReset } from "../connection/late-reset.ts";
 import { Lingering } from "../connection/lingering.ts";
 import type { OpenConnection } from "../connection/open-connections.ts";
 import { FAILURES, type Failure, nonsense } from "../upstream/failure.ts";
@@ -207,7 +208,7 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
     request.takesBody = request.showBody(head.bytes, headEnd, end) === false;
     if (!request.takesBody) this.#pause();
     request.wait();
-    if (request.takesBody && head.expectsContinue && !askForBody(this.#stream)) this.cut();
+    if (request.takesBody && head.expectsContinue && !askForBody(this.#stream)) this.breakOff();
     return true;
   }
 
@@ -324,7 +325,7 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
     if (this.#held !== undefined) this.#takeHeld(this.#held);
     if (this.#state === "head" && this.#hasEnded) this.#endInOrder();
     else if (this.#state === "body" && this.#hasEnded)
-      this.cut(); // it will never be whole
+      this.breakOff(); // it will never be whole
     else if (this.#state === "head" || this.#state === "body") this.#resume();
     else if (this.#state === "answering" && this.#held === undefined)
       this.#resume(); // its end may come
@@ -434,17 +435,22 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
       this.#over();
       return;
     }
+    this.#leaveStream();
+    new Lingering(this.#stream, this, this.context);
+  }
+
+  /** Before a successor takes the stream and the place among open connections. */
+  #leaveStream(): void {
     this.#state = "closed";
     this.#giveExchangeBack();
     this.context.loggedIn.end(this);
     this.#resume();
-    new Lingering(this.#stream, this, this.context);
   }
 
   protected override ended(): void {
     this.#hasEnded = true;
     if (this.#state === "body")
-      this.cut(); // its body will never be whole
+      this.breakOff(); // its body will never be whole
     else if (this.#state === "head") this.#endInOrder();
     else if (this.#state === "answering") this.#exchange?.tries.passEnd();
   }
@@ -482,6 +488,21 @@ export class HttpConnection extends Guarded<HttpContext> implements OpenConnecti
     this.#role.renew();
     if (this.#held instanceof HeldRequest) this.#held.reconsider();
     else if (this.#role.isOver === true) this.drain(true);
+  }
+
+  breakOff(): void {
+    // A held request is not counted yet.
+    const hasEarlier = this.#requests > (this.#state === "held" ? 0 : 1);
+    const brokenBytes = this.#exchange?.writtenBytesMin ?? 0;
+    if (!hasEarlier || this.#stream.hasUndelivered?.(brokenBytes) !== true) {
+      this.cut();
+      return;
+    }
+    this.#abandonRequest();
+    this.#held?.clear();
+    this.#held = undefined;
+    this.#leaveStream();
+    new LateReset(this.#stream, this, this.context, brokenBytes);
   }
 
   cut(): void {

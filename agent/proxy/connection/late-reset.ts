@@ -1,0 +1,84 @@
+// A downstream connection whose answer broke off while an earlier, complete answer is still on its way to the client. A reset discards
+// the kernel's send queue, so it waits until the client's host has acknowledged that answer. No FIN is sent meanwhile: the broken
+// answer must not look complete (record 23).
+import type { CloseReason, Stream } from "../../base/net.ts";
+import { Deadline, type Due } from "../../base/timer-wheel.ts";
+import { Guarded } from "./guarded.ts";
+import type { OpenConnection } from "./open-connections.ts";
+import type { ThreadContext } from "./thread-context.ts";
+
+/** A client that has not taken the earlier answers by then loses them. */
+export const RESET_DELAY_MAX_MS = 30_000;
+/** No event reports an acknowledgement, so we poll. The pause doubles each time. */
+const PAUSE_MIN_MS = 10;
+const PAUSE_MAX_MS = 500;
+
+export class LateReset extends Guarded implements OpenConnection, Due {
+  openAt = -1;
+  readonly #stream: Stream;
+  readonly #brokenBytes: number;
+  readonly #deadline: Deadline;
+  readonly #untilMs: number;
+  #pauseMs = PAUSE_MIN_MS;
+
+  /** Takes the stream, and the place among open connections, of `predecessor`. The stream must not be paused. `brokenBytes`: how many
+   *  of the last bytes written belong to the broken answer. They are not waited for. */
+  constructor(
+    stream: Stream,
+    predecessor: OpenConnection,
+    context: ThreadContext,
+    brokenBytes: number,
+  ) {
+    super(context);
+    this.#stream = stream;
+    this.#brokenBytes = brokenBytes;
+    this.#untilMs = context.nowMs() + RESET_DELAY_MAX_MS;
+    this.#deadline = new Deadline(context.deps.wheel, this);
+    this.#deadline.set(context.nowMs() + this.#pauseMs);
+    context.heard(predecessor);
+    context.open.replace(predecessor, this);
+    stream.handler = this;
+    stream.resetIfAbandoned?.();
+  }
+
+  onDue(): void {
+    this.guarded(() => {
+      const nowMs = this.context.nowMs();
+      if (nowMs < this.#untilMs && this.#stream.hasUndelivered?.(this.#brokenBytes) === true) {
+        this.#pauseMs = Math.min(2 * this.#pauseMs, PAUSE_MAX_MS);
+        this.#deadline.set(Math.min(nowMs + this.#pauseMs, this.#untilMs));
+      } else this.cut();
+    });
+  }
+
+  /** Input is discarded: a client may write all its requests before it reads. */
+  protected override received(): void {}
+  protected override writable(): void {}
+  /** A client that has ended its direction may still read. */
+  protected override ended(): void {}
+
+  protected override closed(_stream: Stream, _reason: CloseReason): void {
+    this.#over();
+  }
+
+  protected override abandon(): void {
+    this.cut();
+  }
+
+  drain(): void {}
+  reconsider(): void {}
+
+  endIdle(): number {
+    return Number.POSITIVE_INFINITY;
+  }
+
+  cut(): void {
+    this.#stream.reset();
+    this.#over();
+  }
+
+  #over(): void {
+    this.#deadline.cancel();
+    this.context.dismiss(this);
+  }
+}
