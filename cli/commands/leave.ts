@@ -68,6 +68,14 @@ async function tellServer(terminal: Terminal, stateDir: string): Promise<void> {
   if (farewell.is === "told") terminal.out(`the config server has forgotten ${farewell.host}`);
   if (farewell.is === "copy")
     terminal.out(`this machine was a copy, and its original stays in the mesh (${farewell.why})`);
+  if (farewell.is === "kept")
+    terminal.out(
+      `this machine may be a copy, so ${farewell.host} stays in the mesh (${farewell.why})`,
+    );
+  if (farewell.is === "copy" || farewell.is === "kept")
+    terminal.out(
+      `only if ${farewell.host} itself must leave too, an operator runs: meshctl expel ${farewell.host}`,
+    );
   if (farewell.is !== "untold") return;
   terminal.err(`the config server could not be told that this host leaves: ${farewell.why}`);
   terminal.err(

@@ -1,5 +1,5 @@
 // Against a whole config server on loopback.
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
 import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -10,6 +10,7 @@ import { systemClock, systemTimers } from "../../agent/os/clock.ts";
 import { type Registry, startRegistry } from "../../registry/registry.ts";
 import { meshctl } from "../../test/support/cli-terminal.ts";
 import { ask } from "../../test/support/config-server-client.ts";
+import * as exchanges from "../exchange.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-farewell-"));
 const env = { IRONMESH_CONFIG: join(directory, "contexts.json") };
@@ -98,4 +99,23 @@ test("without its server a host leaves all the same, and an operator is told wha
 
 test("a host that never joined tells nobody", async () => {
   expect((await leave(`${directory}/nowhere`)).err).toBe("");
+});
+
+test("a machine that may be a copy asks the next server, and names the command that removes the host", async () => {
+  const stateDir = await joined("vm-4");
+  const state = JSON.parse(readFileSync(`${stateDir}/host.json`, "utf8"));
+  const servers = [registry.url, registry.url];
+  writeFileSync(`${stateDir}/host.json`, JSON.stringify({ ...state, servers }));
+  const refuse: typeof exchanges.exchange = async (socket) => {
+    socket.destroy();
+    return { status: 409, body: JSON.stringify({ error: { code: "session_elsewhere" } }) };
+  };
+  const exchange = spyOn(exchanges, "exchange").mockImplementation(refuse);
+  const kept = await leave(stateDir).finally(() => exchange.mockRestore());
+  expect(kept.exitCode).toBe(0);
+  expect(kept.out).toContain("this machine may be a copy, so vm-4 stays in the mesh");
+  expect(kept.out).toEndWith("an operator runs: meshctl expel vm-4");
+  const once = spyOn(exchanges, "exchange").mockImplementationOnce(refuse);
+  const left = await leave(stateDir).finally(() => once.mockRestore());
+  expect(left.out).toContain("the config server has forgotten vm-4");
 });

@@ -10,7 +10,9 @@ export type Farewell =
   | { readonly is: "nobody" }
   | { readonly is: "told"; readonly host: string }
   /** This machine is a copy: the host it says it is serves elsewhere, and stays a member. */
-  | { readonly is: "copy"; readonly why: string }
+  | { readonly is: "copy"; readonly host: string; readonly why: string }
+  /** The host stays a member, because a server lists a session of it. That is the original's, or a stale entry of this machine's. */
+  | { readonly is: "kept"; readonly host: string; readonly why: string }
   | { readonly is: "untold"; readonly host: string; readonly why: string };
 
 /** Each server, from connect to answer. */
@@ -23,12 +25,15 @@ export async function sayFarewell(stateDir: string): Promise<Farewell> {
   const { host, servers, rootsPem, own } = files.value;
   if (own === undefined) return { is: "untold", host, why: "its certificate cannot be read" };
   const reasons: string[] = [];
+  let isKept = false;
   for (const server of servers) {
     const refusal = await tell(server, rootsPem, own);
     if (refusal === undefined) return { is: "told", host };
-    if (refusal.code === "serves_elsewhere") return { is: "copy", why: refusal.why };
+    if (refusal.code === "serves_elsewhere") return { is: "copy", host, why: refusal.why };
+    isKept ||= refusal.code === "session_elsewhere"; // The server with that session may be next, and can decide.
     reasons.push(`${server}: ${refusal.why}`);
   }
+  if (isKept) return { is: "kept", host, why: reasons.join("; ") };
   return { is: "untold", host, why: reasons.join("; ") || "its files name no server" };
 }
 

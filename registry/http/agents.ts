@@ -9,7 +9,6 @@ import {
   type CertificateResponse,
   type JoinRequest,
   type JoinResponse,
-  type LeaveResponse,
   type MembershipResponse,
   READY_MAX,
   type ReadinessRequest,
@@ -32,6 +31,7 @@ import { type HostRecord, memberSince, type Store } from "../store/store.ts";
 import { BODY_BYTES_MAX, bounded, readBody, refuse, tooSoon } from "./answers.ts";
 import { checkJoin, type JoinCheckDeps, NEW_TOKEN, refuseJoin } from "./check-join.ts";
 import { hostOf, NOT_A_MEMBER } from "./host-of.ts";
+import { leave } from "./leave.ts";
 import type { Limits } from "./limits.ts";
 import { otherAddresses } from "./other-addresses.ts";
 import type { Bindings, Peer } from "./peer.ts";
@@ -100,22 +100,7 @@ export function agentRoutes(deps: AgentRoutesDeps) {
       return c.json({ host: name, serviceAccounts, serverVersion, wallMs } satisfies SelfResponse);
     })
     .get("/v1/membership", (c) => tellMembership(c, deps))
-    .delete("/v1/self", async (c) => {
-      const host = await hostOf(c.env.peer, issuer.trustDomain, store);
-      if (!host.ok) return refuse(c, 401, "not_a_host", host.error);
-      const { name } = host.value;
-      const { remoteAddress } = c.env;
-      const servesAt = await servesElsewhere(deps, { host: name, remoteAddress });
-      if (servesAt !== undefined)
-        return refuse(c, 409, "serves_elsewhere", `${name} serves at ${servesAt}, not here`, {
-          next: `run \`meshctl leave\` there, or let an operator run \`meshctl expel ${name}\``,
-        });
-      const removed = await mesh.removeHost(name, `host/${name}`);
-      if (removed.ok) return c.json({ host: name } satisfies LeaveResponse);
-      return removed.error.code === "not_found"
-        ? refuse(c, 401, "not_a_host", NOT_A_MEMBER)
-        : refuse(c, 409, removed.error.code, "others change the mesh all the time: try again");
-    })
+    .delete("/v1/self", (c) => leave(c, deps))
     .post("/v1/certificates", bounded(BODY_BYTES_MAX), async (c) => {
       if (c.env.peer.is === "expired") return issueToReturning(c, deps, c.env.peer);
       const host = await hostOf(c.env.peer, issuer.trustDomain, store);
@@ -322,20 +307,6 @@ async function issueToReturning(
     issued: [{ identity, certificates }],
     trustBundle,
   } satisfies CertificateResponse);
-}
-
-/** Where the host's agent is, if not where this request comes from: a copy of a machine must not take its original out of the mesh. */
-async function servesElsewhere(
-  { hub, isElsewhere }: AgentRoutesDeps,
-  who: Claimant,
-): Promise<string | undefined> {
-  const here = hub.seats.servesElsewhere(who);
-  const record = hub.recordOf(who.host);
-  const [stored = who.remoteAddress] = record?.addresses ?? [];
-  if (here !== undefined || stored === who.remoteAddress) return here;
-  if (record?.areAddressesPinned === true) return undefined;
-  // With Consul away nothing can be removed anyway, and that is told in its place.
-  return (await isElsewhere(who.host).catch(() => false)) ? stored : undefined;
 }
 
 /** Where a machine answers as this host now, if it is another than asks: a token must not take its place. */
