@@ -1,9 +1,13 @@
 // agent/proxy/late-reset.test.ts, for a client whose TLS a gateway ends.
 import { expect, test } from "bun:test";
+import { once } from "node:events";
 import { type AddressInfo, createServer } from "node:net";
 import tls from "node:tls";
 import { freePort } from "../../test/support/free-port.ts";
 import { appAt, RealEdge } from "../../test/support/real-edge.ts";
+import { SO_RCVBUF, SOL_SOCKET } from "../os/libc.ts";
+import { Loop } from "../os/loop.ts";
+import { setOption } from "../os/socket.ts";
 
 const NAME = "shop.example.com";
 /** More than a client that does not read takes, and less than the agent's send buffer. */
@@ -25,6 +29,12 @@ metadata: { name: web }
 spec: { hosts: ["*"], gateways: [public], http: [{ route: [{ destination: { host: web.test } }] }] }
 `;
 
+/** Under load the kernel grows the buffer. If it took the whole answer, the reset would come early, and node:tls drops unread data then. */
+function fixReceiveBuffer(socket: tls.TLSSocket): void {
+  const { fd } = (socket as unknown as { _handle: { fd: number } })._handle;
+  expect(setOption(new Loop({ usesUring: false }), fd, SOL_SOCKET, SO_RCVBUF, 131_072)).toBe(0);
+}
+
 test("a broken answer does not discard the pipelined answer before it", async () => {
   const edge = await RealEdge.start();
   await edge.keep("shop", NAME);
@@ -41,6 +51,8 @@ test("a broken answer does not discard the pipelined answer before it", async ()
   edge.use(appAt("web", (app.address() as AddressInfo).port) + resources(port));
   const client = tls.connect({ port, host: "127.0.0.1", servername: NAME, ca: edge.authority.pem });
   const closed = new Promise((resolve) => client.on("close", resolve).on("error", () => {}));
+  await once(client, "secureConnect");
+  fixReceiveBuffer(client);
   for (const path of ["first", "second"])
     client.write(`GET /${path} HTTP/1.1\r\nhost: ${NAME}\r\n\r\n`);
   while (edge.records.length < 2) await new Promise((resolve) => setTimeout(resolve, 5));
