@@ -4,8 +4,9 @@ import { ownThreadId, threadActivity, threadTimeMs } from "./thread-time.ts";
 test("a thread's time grows while it works, and not while it sleeps", async () => {
   const tid = ownThreadId();
   const before = threadTimeMs(tid);
-  const untilMs = performance.now() + 100;
-  while (performance.now() < untilMs);
+  // CPU time from another file of the kernel. The clock would also count the time that a hypervisor takes away.
+  const untilMs = threadActivity(tid).ranMs + 110;
+  while (threadActivity(tid).ranMs < untilMs);
   const worked = threadTimeMs(tid) - before;
   expect(worked).toBeGreaterThan(80);
   await Bun.sleep(300);
