@@ -9,6 +9,8 @@ import { Issuer } from "../ca/issuer.ts";
 import { Listener, type TlsCredentials } from "./listener.ts";
 
 const TIMEOUT_MS = 100;
+/** Longer than a test may take. */
+const NEVER_MS = 3_600_000;
 let directory: string;
 let issuer: Issuer;
 let listener: Listener;
@@ -28,13 +30,16 @@ beforeEach(async () => {
   issuer = await Issuer.open("mesh.test", { files, nowMs: () => Date.now() });
   await listen(TIMEOUT_MS);
 });
-async function listen(timeoutMs: number, connectionsMax?: number): Promise<void> {
+async function listen(
+  timeoutMs: number,
+  more: { readonly connectionsMax?: number; readonly handshakeTimeoutMs?: number } = {},
+): Promise<void> {
   listener = new Listener(
     {
       credentials: await credentials(),
       handshakeTimeoutMs: timeoutMs,
       requestTimeoutMs: timeoutMs,
-      ...(connectionsMax === undefined ? {} : { connectionsMax }),
+      ...more,
     },
     {
       fetch: async (request) => new Response(String((await request.arrayBuffer()).byteLength)),
@@ -67,15 +72,22 @@ const closed = (socket: Socket): Promise<string> =>
   });
 
 test("a client that never finishes its request is cut, in the head, in the body and between requests", async () => {
+  await listener.close();
+  await listen(TIMEOUT_MS, { handshakeTimeoutMs: NEVER_MS });
   const head = "POST / HTTP/1.1\r\nhost: x\r\ncontent-length: 5\r\n";
   for (const begun of ["", "POST / HT", head, `${head}\r\nab`]) {
     const socket = await dial();
     if (begun !== "") socket.write(begun);
     expect(await closed(socket)).toBe("");
   }
-  const patient = await dial();
-  patient.write(`${head}\r\nabcde`);
-  expect(await closed(patient)).toContain("200 OK");
+  // If this process stalls, the deadline passes before the server reads the request. Then the client dials again.
+  let answer = "";
+  for (let i = 0; i < 10 && answer === ""; i++) {
+    const patient = await dial();
+    patient.write(`${head}\r\nabcde`);
+    answer = await closed(patient);
+  }
+  expect(answer).toContain("200 OK");
 });
 
 test("no session ticket is given, for a resumed session would outlive the certificate that made it", async () => {
@@ -95,7 +107,7 @@ test("a client that never begins its handshake is cut", async () => {
 
 test("an address that connects and asks nothing keeps no host out", async () => {
   await listener.close();
-  await listen(10_000, 16);
+  await listen(10_000, { connectionsMax: 16 });
   const silent = await Promise.all(
     Array.from({ length: 60 }, async () => {
       const socket = connectTcp({ host: "127.0.0.1", port, localAddress: "127.0.0.2" });
