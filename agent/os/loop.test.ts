@@ -19,14 +19,24 @@ test("a thread that starts later reads the same time: ejections and buckets of t
 test("a thread that finds many messages in few events naps before it asks for more, until it sees that fewer come so", async () => {
   const loop = new Loop();
   const alwaysReady = openSync("/dev/random", "r");
+  // Naps follow arrivals a second, so time is virtual: a turn takes 10 us, and a nap its length.
+  let nowMs = performance.now();
+  const [now, usleep] = [performance.now, loop.libc.usleep];
+  const nap = (micros: number): number => {
+    nowMs += micros / 1_000;
+    return 0;
+  };
   const naps: number[] = [];
   const manyMessages = {
     onReady: () => {
+      nowMs += 0.01;
       loop.messages += 39;
       if (naps.at(-1) !== loop.napMicros) naps.push(loop.napMicros);
     },
   };
   try {
+    Object.assign(performance, { now: () => nowMs });
+    Object.assign(loop.libc, { usleep: nap });
     loop.watch(alwaysReady, manyMessages, "level");
     await loop.start();
     const deadline = Date.now() + 20_000;
@@ -36,6 +46,8 @@ test("a thread that finds many messages in few events naps before it asks for mo
     expect(naps.slice(0, 4)).toEqual([0, 50, 100, 0]);
   } finally {
     loop.stop();
+    Object.assign(performance, { now });
+    Object.assign(loop.libc, { usleep });
     closeSync(alwaysReady);
   }
 });

@@ -387,13 +387,18 @@ describe("a second connection to the same place is resumed", () => {
 
   test("but not once the certificate it was made with has expired: the server looks again", async () => {
     const server = serve();
-    const expiresMs = Date.now() + 1_500;
-    const mesh = client(await testLeaf(root, [A], 1_500));
+    const lifetimeMs = 60_000;
+    const mesh = client(await testLeaf(root, [A], lifetimeMs));
     await dialBy(mesh, server.port, { as: A });
     expect(server.accepted.length).toBe(1);
-    await until(() => Date.now() > expiresMs);
-    await dialBy(mesh, server.port, { as: A });
-    await until(() => server.refused.length > 0);
+    const { wallMs } = loop;
+    loop.wallMs = () => Date.now() + lifetimeMs;
+    try {
+      await dialBy(mesh, server.port, { as: A });
+      await until(() => server.refused.length > 0);
+    } finally {
+      loop.wallMs = wallMs;
+    }
     expect([server.refused, server.accepted.length]).toEqual([["expired"], 1]);
     server.stop();
   });
