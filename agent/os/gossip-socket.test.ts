@@ -106,6 +106,7 @@ test("both families have the port, and another process is told that it is taken"
     member.send("::1", port, Uint8Array.of(6));
     await Bun.sleep(20);
   }
+  for (let i = 0; i < 1_000 && new Set(heard).size < 2; i++) await Bun.sleep(5);
   expect(new Set(heard)).toEqual(new Set([4, 6]));
   member.close();
 });

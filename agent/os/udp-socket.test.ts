@@ -110,10 +110,14 @@ test("those of one length leave by one call, as one through the kernel", async (
   const from = open(localEnd(loop, receiver).port, freePort());
   const texts = numbered(10, 120);
   say(from.socket, texts);
-  await new Promise((resolve) => setTimeout(resolve, 20));
-  const received = loop.libc.recv(receiver, loop.at(RECEIVE_AT), RECEIVE_BYTES, 0);
-  const bytes = loop.arena.bytes.slice(RECEIVE_AT, RECEIVE_AT + received);
-  expect(new TextDecoder().decode(bytes)).toBe(texts.join(""));
+  let first = "";
+  await until(() => {
+    const received = loop.libc.recv(receiver, loop.at(RECEIVE_AT), RECEIVE_BYTES, 0);
+    if (received < 0) return false;
+    first = new TextDecoder().decode(loop.arena.bytes.slice(RECEIVE_AT, RECEIVE_AT + received));
+    return true;
+  });
+  expect(first).toBe(texts.join(""));
   loop.libc.close(receiver);
   from.socket.close();
 });
