@@ -45,7 +45,7 @@ function appWith(rule: JwtRule = {}, changes: Partial<LocalWorkload> = {}, says 
 /** Signatures are verified in real time, all else in the fixture's. */
 async function settle(hop: Hop, side: "client" | "server" = "server"): Promise<void> {
   for (let i = 0; i < 50 && hop.mesh[side].plane.context.heldRequests > 0; i++) {
-    await new Promise((resolve) => setTimeout(resolve, 1));
+    await hop.mesh[side].tokensVerified();
     hop.pass(1);
   }
   hop.pass();
@@ -54,7 +54,7 @@ async function settle(hop: Hop, side: "client" | "server" = "server"): Promise<v
 /** Requests may wait for something else then. */
 async function settleTokens(hop: Hop): Promise<void> {
   for (let i = 0; i < 5; i++) {
-    await new Promise((resolve) => setTimeout(resolve, 1));
+    await hop.mesh.server.tokensVerified();
     hop.pass(1);
   }
 }

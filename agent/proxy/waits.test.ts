@@ -95,8 +95,9 @@ async function run(
     await new Promise((resolve) => setTimeout(resolve, 0)); // signatures are verified in real time
   };
   for (let i = 0; i < STEPS; i++) await step(pick(8));
-  for (let i = 0; i < 500 && plane.context.heldRequests + slots.read(500) > 0; i++) await step(7);
-  for (let i = 0; i < 20; i++) await step(7);
+  const drain = (): Promise<void> => hop.mesh.server.tokensVerified().then(() => step(7));
+  for (let i = 0; i < 500 && plane.context.heldRequests + slots.read(500) > 0; i++) await drain();
+  for (let i = 0; i < 20; i++) await drain();
   for (const { end, requests } of clients) {
     const statuses = Array.from(end.text.matchAll(/HTTP\/1.1 (\d+)/g), ([, status]) => status);
     expect([seed, ...statuses]).toEqual([seed, ...Array.from({ length: requests }, () => "200")]);

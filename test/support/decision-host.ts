@@ -117,7 +117,7 @@ export class DecisionHost {
     const { clock, server } = this.#mesh;
     clock.pass(200);
     for (let i = 0; i < 100 && server.plane.context.heldRequests > 0; i++) {
-      await new Promise((resolve) => setTimeout(resolve, 1));
+      await server.tokensVerified();
       clock.pass(1);
     }
     clock.pass(200);

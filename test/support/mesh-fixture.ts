@@ -278,6 +278,7 @@ export class Host {
   readonly announced: SeriesAnnouncement[] = [];
   readonly #metrics: SeriesTable;
   readonly #accessLog: AccessLog;
+  readonly #verifications: Promise<boolean>[] = [];
   /** Undefined: of before. */
   readonly opaque: OpaqueStreams | undefined;
   /** Undefined: each stream of HTTP has a connection of its own. */
@@ -365,7 +366,14 @@ export class Host {
         accessLog: this.#accessLog,
         decisions: this.decisions,
         log: this.#agentLog,
-        tokens: { verify: verifyToken, askKeys: (url) => void this.wantedKeys.push(url) },
+        tokens: {
+          verify: (token, algorithm, key) => {
+            const verdict = verifyToken(token, algorithm, key);
+            this.#verifications.push(verdict);
+            return verdict;
+          },
+          askKeys: (url) => void this.wantedKeys.push(url),
+        },
         isLocalAddress: (one) => options.localAddresses?.includes(one) ?? false,
         userOf: (from) => options.userOf?.(from),
         useName: (name) => this.usedNames.push(name),
@@ -374,6 +382,14 @@ export class Host {
       },
     );
     if (hasLinks) this.mover = new RelayMover(this.plane, { ...(process ?? STAYING), links });
+  }
+
+  /** Signatures are verified on another thread, in real time. Resolves when the data plane has all pending verdicts. */
+  async tokensVerified(): Promise<void> {
+    do {
+      await Promise.all(this.#verifications.splice(0));
+      await new Promise((resolve) => setImmediate(resolve)); // a verdict may start the next verification
+    } while (this.#verifications.length > 0);
   }
 
   /** What its mesh listener offers. */
