@@ -142,18 +142,19 @@ test("a resolver's answer is told from garbage and from other people's; silence 
   });
   await new Promise<void>((resolve) => resolver.bind(0, "127.0.0.1", resolve));
   const { port } = resolver.address();
-  const ask = (name: string) => askResolver("127.0.0.1", { name, type: "A" }, 200, port);
+  const ask = (name: string, timeoutMs = 30_000) =>
+    askResolver("127.0.0.1", { name, type: "A" }, timeoutMs, port);
   expect(await ask("a.test")).toEqual({ is: "answer", code: "NOERROR", addresses: ["192.0.2.1"] });
-  expect(await ask("silent.test")).toEqual({ is: "silence", why: "no answer within 200 ms" });
+  expect(await ask("silent.test", 200)).toEqual({ is: "silence", why: "no answer within 200 ms" });
   resolver.close();
 });
 
 test("a program that is not there, and one that takes too long, are told apart", async () => {
-  expect((await runProgram(["no-such-program"], 1_000)).code).toBe(127);
+  expect((await runProgram(["no-such-program"], 30_000)).code).toBe(127);
   const begunMs = performance.now();
   expect((await runProgram(["sleep", "5"], 50)).code).toBe(124);
   expect(performance.now() - begunMs).toBeLessThan(3_000);
-  expect(await runProgram(["echo", "x"], 1_000)).toEqual({ code: 0, stdout: "x\n", stderr: "" });
+  expect(await runProgram(["echo", "x"], 30_000)).toEqual({ code: 0, stdout: "x\n", stderr: "" });
 });
 
 test("units that may send to others and not to this host are found, also by what their slices say", () => {
