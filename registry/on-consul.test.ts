@@ -293,11 +293,10 @@ test("a server learns which hosts others have sessions with, and leaves out its 
     await new Promise((resolve) => setTimeout(resolve, 50));
     seen = await link.seenByOthers();
   }
-  // By now this one has told of its own as well.
-  await new Promise((resolve) => setTimeout(resolve, 1_500));
-  expect(
-    (await client.getBelow(`${PREFIX_DEFAULT}/server/`)).value.map(({ value }) => value),
-  ).toContain(JSON.stringify(["vm-own"]));
+  await eventually("this server publishes its own hosts", async () => {
+    const { value: entries } = await client.getBelow(`${PREFIX_DEFAULT}/server/`);
+    return entries.some(({ value }) => value === JSON.stringify(["vm-own"]));
+  });
   expect((await link.seenByOthers()).has("vm-own")).toBe(false);
   await link.end();
   client.close();
