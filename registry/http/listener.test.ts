@@ -80,14 +80,9 @@ test("a client that never finishes its request is cut, in the head, in the body 
     if (begun !== "") socket.write(begun);
     expect(await closed(socket)).toBe("");
   }
-  // If this process stalls, the deadline passes before the server reads the request. Then the client dials again.
-  let answer = "";
-  for (let i = 0; i < 10 && answer === ""; i++) {
-    const patient = await dial();
-    patient.write(`${head}\r\nabcde`);
-    answer = await closed(patient);
-  }
-  expect(answer).toContain("200 OK");
+  const patient = await dial();
+  patient.write(`${head}\r\nabcde`);
+  expect(await closed(patient)).toContain("200 OK");
 });
 
 test("no session ticket is given, for a resumed session would outlive the certificate that made it", async () => {
