@@ -101,7 +101,7 @@ export class Loop implements Clock {
   readonly #watchers: (Watcher | undefined)[] = [];
   /** Closed after the batch, so that a number cannot be reused while an event for its old owner is still in the list. */
   readonly #closing: number[] = [];
-  readonly #whenClosed: (() => void)[] = [];
+  readonly #beforeClosing: (() => void)[] = [];
   #again: Watcher[] = [];
   #spare: Watcher[] = [];
   /** The runtime's clock begins anew in each thread, but slots hold times that all threads of the agent read. */
@@ -202,9 +202,9 @@ export class Loop implements Clock {
     this.#watchers[fd] = undefined;
     this.#closing.push(fd);
   }
-  /** Calls `run()` once, as soon as all that closeLater() was told of is closed. */
-  whenClosed(run: () => void): void {
-    this.#whenClosed.push(run);
+  /** Calls `run()` once: after this turn's writes, and just before the descriptors of closeLater() are closed. */
+  beforeClosing(run: () => void): void {
+    this.#beforeClosing.push(run);
   }
   /** Calls `onReady(0)` again before the loop sleeps: for work that was capped or must not run inside the current call. */
   again(watcher: Watcher): void {
@@ -307,9 +307,9 @@ export class Loop implements Clock {
   }
 
   #closeAll(): void {
+    if (this.#beforeClosing.length > 0)
+      for (const run of this.#beforeClosing.splice(0)) this.#runSender({ run });
     while (this.#closing.length > 0) this.libc.close(this.#closing.pop() as number);
-    if (this.#whenClosed.length === 0) return;
-    for (const run of this.#whenClosed.splice(0)) this.#runSender({ run });
   }
 
   #poll(timeoutMs: number, slackMs: number): boolean {

@@ -81,3 +81,23 @@ test("only a reset makes conntrack forget: a client that has ended its direction
   }
   loop.stop();
 });
+
+test("a caller gets the reset while a starting child process still holds the agent's descriptor", async () => {
+  const F_DUPFD_CLOEXEC = 1_030;
+  const loop = new Loop();
+  await loop.start();
+  const calls = new RedirectedCalls(loop);
+  let copy = -1;
+  const listener = listenOn(loop, "127.0.0.1", 0, {
+    onAccept(stream) {
+      calls.note(stream, there(80));
+      copy = loop.libc.fcntl(stream.fd, F_DUPFD_CLOEXEC, 0);
+      stream.handler = { ...IGNORE, onData: () => stream.reset() };
+    },
+  });
+  const socket = connect(localEnd(loop, listener.fd).port, "127.0.0.1", () => socket.write("word"));
+  const error = await new Promise<NodeJS.ErrnoException>((resolve) => socket.on("error", resolve));
+  expect([error.code, loop.libc.close(copy)]).toEqual(["ECONNRESET", 0]);
+  listener.close();
+  loop.stop();
+});

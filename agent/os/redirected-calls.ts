@@ -5,6 +5,7 @@
 import type { OriginalDestination } from "../base/net.ts";
 import { ConntrackSocket, type End } from "./conntrack-socket.ts";
 import type { Loop } from "./loop.ts";
+import { resetShared } from "./shared-socket.ts";
 import { endsOf } from "./socket.ts";
 
 export interface RedirectedCall {
@@ -31,7 +32,7 @@ export class RedirectedCalls {
   readonly #workloads: string[] = [];
   #conntrack: ConntrackSocket | undefined;
   /** Of this turn. */
-  readonly #reset: Pick<RedirectedCall, "at" | "from">[] = [];
+  readonly #reset: (Pick<RedirectedCall, "at" | "from"> & { readonly fd: number })[] = [];
 
   constructor(loop: Loop) {
     this.#loop = loop;
@@ -41,14 +42,18 @@ export class RedirectedCalls {
   #noteReset(fd: number): void {
     const ends = this.#addresses[fd] === undefined ? undefined : endsOf(this.#loop, fd);
     if (ends === undefined) return;
-    const isFirst = this.#reset.push({ at: ends.own, from: ends.peer }) === 1;
-    // Only conntrack leads the reset itself to the caller.
-    if (isFirst) this.#loop.whenClosed(() => this.#forgetReset());
+    const isFirst = this.#reset.push({ fd, at: ends.own, from: ends.peer }) === 1;
+    if (isFirst) this.#loop.beforeClosing(() => this.#resetAndForget());
   }
 
-  #forgetReset(): void {
+  /** Only conntrack leads the reset to the caller, so the reset must leave first. close() may send it later: a child process that another
+   *  thread is starting holds every descriptor until its exec(). A caller that misses the reset would pass for one that is older than the
+   *  redirect, and go on in plaintext (redirect/forgotten.ts). */
+  #resetAndForget(): void {
+    const calls = this.#reset.splice(0);
+    for (const { fd } of calls) resetShared(this.#loop.room, fd);
     this.#conntrack ??= new ConntrackSocket();
-    for (const call of this.#reset.splice(0)) this.#conntrack.forget(call);
+    for (const call of calls) this.#conntrack.forget(call);
   }
 
   /** Call for each connection that a listener accepts, since a descriptor's number is used again. */

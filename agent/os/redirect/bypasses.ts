@@ -17,6 +17,8 @@ export interface SocketLine {
   readonly isConnecting: boolean;
   /** Its program has closed it. The kernel may show no owner then. */
   readonly isClosed: boolean;
+  /** False: it is closed, or not yet accepted. Older kernels then show root as its owner. */
+  readonly hasFile: boolean;
   readonly local: string;
   readonly peer: string;
   readonly uid: number;
@@ -64,8 +66,10 @@ function readLine(line: string): SocketLine[] {
   if (peer === "" || state === "TIME-WAIT") return [];
   const uid = Number(/ uid:(\d+)/.exec(line)?.[1] ?? 0); // root's is left out
   const [isListening, isConnecting] = [state === "LISTEN", state === "SYN-SENT"];
-  const isClosed = /^(FIN-WAIT|CLOSING|LAST-ACK)/.test(state) && / ino:0\b/.test(line);
-  return [{ isListening, isConnecting, isClosed, local: bare(local), peer: bare(peer), uid }];
+  const hasFile = !/ ino:0\b/.test(line);
+  const isClosed = /^(FIN-WAIT|CLOSING|LAST-ACK)/.test(state) && !hasFile;
+  const ends = { local: bare(local), peer: bare(peer) };
+  return [{ isListening, isConnecting, isClosed, hasFile, ...ends, uid }];
 }
 
 /** Without the interface that a socket is bound to. */

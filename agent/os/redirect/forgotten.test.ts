@@ -1,6 +1,8 @@
 import { expect, test } from "bun:test";
+import type { ForgottenConnection } from "../conntrack-socket.ts";
 import type { RedirectedCall } from "../redirected-calls.ts";
-import { type Forgotten, findForgotten } from "./forgotten.ts";
+import { type Forgotten, findForgotten, remindConntrack } from "./forgotten.ts";
+import type { Runner } from "./runner.ts";
 
 const AGENT = 990;
 const plan = {
@@ -156,4 +158,35 @@ test("of two changed connections to one place nothing tells which is which", () 
     found: ["40004 10.0.0.3 15101 "],
     lost: ["40000 10.0.0.3", "40002 10.0.0.3"],
   });
+});
+
+test("a connection that the agent has not yet accepted is no older one, though older kernels show no owner", () => {
+  const client = line("10.0.0.1:40000", "10.0.0.2:5432", 1000);
+  const waiting = "ESTAB 5 0 127.0.0.1:15101 10.0.0.1:40000 ino:0 sk:2 <->";
+  expect(briefly(find([], client, waiting))).toEqual({
+    found: ["40000 10.0.0.2 15101 "],
+    lost: [],
+  });
+});
+
+test("a connection goes on in plaintext only if two lists show it without an end at the agent", async () => {
+  const [old, beginning, ending] = [40_000, 40_001, 40_002].map((port) =>
+    line(`10.0.0.1:${port}`, "10.0.0.2:5432", 1000),
+  );
+  const lists = [
+    [old, beginning, ending],
+    [old, beginning, line("127.0.0.1:15101", "10.0.0.1:40001", AGENT)],
+  ];
+  const run = async () => ({ code: 0, stdout: lists.shift()?.join("\n") ?? "", stderr: "" });
+  const reminded: ForgottenConnection[] = [];
+  const conntrack = {
+    knows: () => false,
+    remind(connection: ForgottenConnection) {
+      reminded.push(connection);
+      return "told" as const;
+    },
+  };
+  const told = async () => ({ calls: [], isWhole: true });
+  await remindConntrack(conntrack, plan, { own, told }, { run } as unknown as Runner);
+  expect(briefly({ found: reminded, lost: [] }).found).toEqual(["40000 10.0.0.2  "]);
 });

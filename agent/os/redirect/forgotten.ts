@@ -109,9 +109,10 @@ function guardedBy({ guard, endpoints }: Guarded, own: readonly string[]) {
     guarded.has(keyOf(to)) || (guard.tcpPorts.includes(to.port) && own.includes(to.address));
 }
 
-function isAtListener({ uid, local }: SocketLine, { agentUid, listenerPorts }: GuardPlan): boolean {
-  const { port } = endOf(local);
-  return uid === agentUid && listenerPorts.some(([first, last]) => port >= first && port <= last);
+function isAtListener(socket: SocketLine, { agentUid, listenerPorts }: GuardPlan): boolean {
+  const { port } = endOf(socket.local);
+  const mayBeAgent = socket.uid === agentUid || (socket.uid === 0 && !socket.hasFile);
+  return mayBeAgent && listenerPorts.some(([first, last]) => port >= first && port <= last);
 }
 
 const keyOf = ({ address, port }: End): string => `${address} ${port}`;
@@ -142,21 +143,45 @@ export async function remindConntrack(
   },
   runner: Runner,
 ): Promise<Result<Reminded, string>> {
-  const argv = ["ss", "-Htnae"];
-  const ran = await runner.run(argv);
-  if (ran.code !== 0) return err(failure(argv, ran));
-  const told = await known.told();
-  const { found, lost } = findForgotten({ listed: ran.stdout, ...told, own: known.own }, plan);
-  const outcomes = found.map((connection) => conntrack.remind(connection));
+  const look = async (): Promise<Result<Forgotten, string>> => {
+    const argv = ["ss", "-Htnae"];
+    const ran = await runner.run(argv);
+    if (ran.code !== 0) return err(failure(argv, ran));
+    return ok(findForgotten({ listed: ran.stdout, ...(await known.told()), own: known.own }, plan));
+  };
+  const seen = await look();
+  if (!seen.ok) return seen;
+  const { found, lost } = seen.value;
+  const outcomes = found.filter((one) => !isOlder(one)).map((one) => conntrack.remind(one));
+  const told = outcomes.filter((outcome) => outcome === "told").length;
+  const older = await stillOlder(
+    found.filter((one) => isOlder(one) && !conntrack.knows(one)),
+    look,
+  );
+  if (!older.ok) return older;
+  outcomes.push(...older.value.map((one) => conntrack.remind(one)));
   if (outcomes.length > 0 && outcomes.every((outcome) => outcome === "refused"))
     return err("the kernel takes no connections (is nf_conntrack_netlink missing?)");
-  const restored = found.filter(
-    ({ redirectedTo }, i) => redirectedTo !== undefined && outcomes[i] === "told",
-  );
   const forgotten = lost.filter((caller) => !conntrack.knows(caller));
   const cut = await cutSockets(
     forgotten.map(({ socket }) => socket),
     runner,
   );
-  return cut.ok ? ok({ told: restored.length, cut: forgotten.length }) : cut;
+  return cut.ok ? ok({ told, cut: forgotten.length }) : cut;
+}
+
+const isOlder = ({ redirectedTo }: ForgottenConnection): boolean => redirectedTo === undefined;
+
+/** An older connection goes on in plaintext, so two lists must agree on it. ss reads the sockets one by one: one list can miss the agent's
+ *  end of a connection that begins or ends meanwhile. */
+async function stillOlder(
+  earlier: readonly ForgottenConnection[],
+  look: () => Promise<Result<Forgotten, string>>,
+): Promise<Result<readonly ForgottenConnection[], string>> {
+  if (earlier.length === 0) return ok([]);
+  const later = await look();
+  if (!later.ok) return later;
+  const endsOf = ({ from, to }: ForgottenConnection): string => `${keyOf(from)} ${keyOf(to)}`;
+  const known = new Set(earlier.map(endsOf));
+  return ok(later.value.found.filter((one) => isOlder(one) && known.has(endsOf(one))));
 }
