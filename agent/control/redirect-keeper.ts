@@ -269,7 +269,7 @@ export class RedirectKeeper {
       });
     if (cut > 0)
       log.warn(
-        "conntrack forgot connections that look alike; reset them, so that clients reconnect",
+        "conntrack forgot connections that cannot be restored; reset them, so that clients reconnect",
         {
           connections: cut,
         },

@@ -51,7 +51,10 @@ export class RedirectedCalls {
    *  redirect, and go on in plaintext (redirect/forgotten.ts). */
   #resetAndForget(): void {
     const calls = this.#reset.splice(0);
-    for (const { fd } of calls) resetShared(this.#loop.room, fd);
+    for (const { fd } of calls) {
+      this.#loop.unwatch(fd); // or the reset's event could reach the next owner of this number
+      resetShared(this.#loop.room, fd);
+    }
     this.#conntrack ??= new ConntrackSocket();
     for (const call of calls) this.#conntrack.forget(call);
   }

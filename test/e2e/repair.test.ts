@@ -146,6 +146,37 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
       expect(await answers()).toEqual(["HTTP/1.1", "GET"]);
     });
 
+    test("a caller that writes long after the agent closed its connection is reset, and sends no plaintext", async () => {
+      const onA = async (command: string) =>
+        (await wall.mesh.hosts.run("a", ["sh", "-c", command], { uid: 0 })).stdout;
+      const timeouts = (seconds: number) =>
+        onA(
+          `sysctl -w net.ipv4.tcp_fin_timeout=${seconds} net.netfilter.nf_conntrack_tcp_timeout_close_wait=${seconds}`,
+        );
+      await timeouts(1);
+      const from = await client.run(
+        (kit, host, port) =>
+          new Promise<number | undefined>((resolve) => {
+            const socket = kit.connect({ host, port, allowHalfOpen: true }).resume();
+            kit.sockets.set("pooled", socket);
+            socket.on("error", () => {}).on("end", () => resolve(socket.localPort));
+            socket.write("GET /word-client-http-1. HTTP/1.0\r\nhost: vault\r\n\r\n");
+          }),
+        ADDRESS.b,
+        WALL_PORTS.http,
+      );
+      const left = `ss -Htna dport = :${from}; conntrack -L -p tcp --sport ${from}`;
+      await eventually("the agent's end and the entry expire", async () => !(await onA(left)));
+      await timeouts(60);
+      // Host c sees every packet between the two others.
+      const counter = `table bridge wire { chain crossing { type filter hook forward priority 0; tcp sport ${from} tcp flags & psh != 0 counter; }; }`;
+      const onC = (command: string) => wall.mesh.hosts.run("c", ["nft", command], { uid: 0 });
+      expect((await onC(counter)).stderr).toBe("");
+      await client.run((kit) => void kit.sockets.get("pooled")?.write("a secret"));
+      await eventually("the reset", async () => !(await onA(`ss -Htna sport = :${from}`)));
+      expect((await onC("list table bridge wire")).stdout).toContain("counter packets 0 ");
+    });
+
     test("a plaintext connection that is older than the agent, and than conntrack, goes on", async () => {
       const onA = (command: string) => wall.mesh.hosts.run("a", ["sh", "-c", command], { uid: 0 });
       await wall.mesh.kill("a");

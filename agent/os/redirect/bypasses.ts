@@ -17,8 +17,10 @@ export interface SocketLine {
   readonly isConnecting: boolean;
   /** Its program has closed it. The kernel may show no owner then. */
   readonly isClosed: boolean;
-  /** False: it is closed, or not yet accepted. Older kernels then show root as its owner. */
-  readonly hasFile: boolean;
+  /** It waits in its listener's queue. Older kernels show root as its owner then. */
+  readonly isUnaccepted: boolean;
+  /** It has got its peer's FIN. */
+  readonly hasPeerEnded: boolean;
   readonly local: string;
   readonly peer: string;
   readonly uid: number;
@@ -68,8 +70,10 @@ function readLine(line: string): SocketLine[] {
   const [isListening, isConnecting] = [state === "LISTEN", state === "SYN-SENT"];
   const hasFile = !/ ino:0\b/.test(line);
   const isClosed = /^(FIN-WAIT|CLOSING|LAST-ACK)/.test(state) && !hasFile;
+  const isUnaccepted = /^(ESTAB|CLOSE-WAIT)$/.test(state) && !hasFile;
+  const hasPeerEnded = /^(CLOSE-WAIT|LAST-ACK|CLOSING)$/.test(state);
   const ends = { local: bare(local), peer: bare(peer) };
-  return [{ isListening, isConnecting, isClosed, hasFile, ...ends, uid }];
+  return [{ isListening, isConnecting, isClosed, isUnaccepted, hasPeerEnded, ...ends, uid }];
 }
 
 /** Without the interface that a socket is bound to. */

@@ -169,6 +169,22 @@ test("a connection that the agent has not yet accepted is no older one, though o
   });
 });
 
+test("another user's ownerless sockets cannot get an older connection cut", () => {
+  const older = line("10.0.0.1:40000", "10.0.0.2:5432", 1000);
+  for (const end of ["SYN-RECV 0 0 127.0.0.1:15101", "ESTAB 0 0 127.0.0.9:15101"])
+    expect(briefly(find([], older, `${end} 10.0.0.1:7 ino:0 sk:2`))).toEqual({
+      found: ["40000 10.0.0.2  "],
+      lost: [],
+    });
+});
+
+test("a connection that the agent may have closed long ago is cut, and does not go on in plaintext", () => {
+  for (const state of ["CLOSE-WAIT", "LAST-ACK", "CLOSING"]) {
+    const pooled = line("10.0.0.1:40000", "10.0.0.2:5432", 1000).replace("ESTAB", state);
+    expect(briefly(find([], pooled))).toEqual({ found: [], lost: ["40000 10.0.0.2"] });
+  }
+});
+
 test("a connection goes on in plaintext only if two lists show it without an end at the agent", async () => {
   const [old, beginning, ending] = [40_000, 40_001, 40_002].map((port) =>
     line(`10.0.0.1:${port}`, "10.0.0.2:5432", 1000),

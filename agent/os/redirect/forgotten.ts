@@ -22,7 +22,7 @@ export interface KnownConnections extends ToldCalls {
 
 export interface Forgotten {
   readonly found: readonly ForgottenConnection[];
-  /** Redirected ones of which nothing tells their ends at the agent apart. */
+  /** They may be redirected ones, and their ends at the agent are gone or cannot be told apart. */
   readonly lost: readonly Caller[];
 }
 
@@ -97,8 +97,9 @@ function findByPort(
   // The end of a caller whose port was changed. It looks older than the redirect, and would go on in plaintext.
   const strays = ends.filter((end) => !callersBy.has(fromOf(end)));
   const doubtful = new Set(strays.map(({ from }) => from.address));
+  // So does a caller whose connection the agent has closed: the agent's end and the conntrack entry expire a minute later.
   for (const caller of alone)
-    if (doubtful.has(caller.from.address)) lost.push(caller);
+    if (doubtful.has(caller.from.address) || caller.socket.hasPeerEnded) lost.push(caller);
     else found.push({ ...caller, redirectedTo: undefined });
   return { found, lost };
 }
@@ -110,9 +111,11 @@ function guardedBy({ guard, endpoints }: Guarded, own: readonly string[]) {
 }
 
 function isAtListener(socket: SocketLine, { agentUid, listenerPorts }: GuardPlan): boolean {
-  const { port } = endOf(socket.local);
-  const mayBeAgent = socket.uid === agentUid || (socket.uid === 0 && !socket.hasFile);
-  return mayBeAgent && listenerPorts.some(([first, last]) => port >= first && port <= last);
+  const { address, port } = endOf(socket.local);
+  // At these addresses only the agent can have its ports.
+  const isQueued = socket.isUnaccepted && (address === "127.0.0.1" || address === "::1");
+  const isOfAgent = socket.uid === agentUid || isQueued;
+  return isOfAgent && listenerPorts.some(([first, last]) => port >= first && port <= last);
 }
 
 const keyOf = ({ address, port }: End): string => `${address} ${port}`;
