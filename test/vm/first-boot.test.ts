@@ -81,7 +81,10 @@ const untilJoinedAgain = (machine: Machine, wanted: RegExp) =>
       return wanted.test(await members());
     },
     60_000,
-  );
+  ).catch(async (cause: unknown) => {
+    const log = await machine.sh("journalctl -b -u ironmesh-join -u ironmesh-agent -o cat -n 60");
+    throw new Error(`${String(cause)}\nmembers: ${await members()}\n${log}`);
+  });
 const untilBCallsA = (url = "http://web.default.mesh/") =>
   eventually(
     "b calls the service",
