@@ -2,57 +2,62 @@
 // Order of a start: keys and the last good snapshot from disk -> threads serve -> redirect -> only then the server. With every
 // server gone the first three still happen.
 import { availableParallelism } from "node:os";
-import type { AgentStatus } from "./api/admin.ts";
+import type { AgentStatus } from "./api/session/admin.ts";
 import { type Clock, type Random, SeededRandom, type Timers } from "./base/clock.ts";
 import type { Log } from "./base/log.ts";
 import { err } from "./base/result.ts";
 import { FIRST_RULES_SLOT, type SharedSlots } from "./base/slots.ts";
-import { AgentLogs } from "./control/agent-logs.ts";
-import { AGENT_VERSION, type AgentOptions } from "./control/agent-options.ts";
-import { BuildSwitch, troubleOf } from "./control/build-switch.ts";
-import { ContainerWatch } from "./control/container-watch.ts";
+import { AgentLogs } from "./control/admin/agent-logs.ts";
+import { ExplainDesk } from "./control/admin/explain.ts";
+import { isWindow, Windows } from "./control/admin/listeners.ts";
+import { MetricsExport } from "./control/admin/metrics-export.ts";
+import type { AdminSource } from "./control/admin/routes.ts";
+import { ServiceLife } from "./control/admin/systemd-status.ts";
+import type { WatchDesk } from "./control/admin/tap.ts";
 import { type Control, startControl } from "./control/control.ts";
-import { DataThreads } from "./control/data-threads.ts";
-import { ExplainDesk } from "./control/explain-desk.ts";
-import { type Generations, makeGenerations } from "./control/generations.ts";
-import { GossipPool } from "./control/gossip-pool.ts";
-import { HostNamesWatch } from "./control/host-names.ts";
-import { HostRedirect } from "./control/host-redirect.ts";
-import { issuerKeyStore } from "./control/issuer-key-store.ts";
-import { IssuerKeyBoard } from "./control/issuer-keys.ts";
-import { MetricsExport } from "./control/metrics-export.ts";
-import { NameBoard } from "./control/name-board.ts";
-import { ProbesWhenDeclared } from "./control/probes-when-declared.ts";
-import { holdsRelays, MOVE_LIMIT_MS, RelayMoves } from "./control/relay-moves.ts";
-import { ServiceLife } from "./control/service-life.ts";
-import { TakenWatch, thisHost } from "./control/taken-watch.ts";
-import { TaskNetworks } from "./control/task-networks.ts";
-import { ThreadCount } from "./control/thread-count.ts";
-import type { FromThread, ThreadKeys, ToThread } from "./control/thread-messages.ts";
-import { Upgrade } from "./control/upgrade.ts";
-import { Waiters } from "./control/waiters.ts";
-import type { WatchDesk } from "./control/watch-desk.ts";
-import { isWindow, Windows } from "./control/windows.ts";
-import type { AdminSource } from "./observe/admin.ts";
-import { findBuilds, signalProcess } from "./os/builds.ts";
-import { systemClock, systemTimers } from "./os/clock.ts";
-import { ContainerCgroups } from "./os/container-cgroups.ts";
-import { followContainers } from "./os/container-names.ts";
-import { FilePages, filePagesKib } from "./os/file-pages.ts";
-import { hostAddresses, listensIpv6 } from "./os/host-facts.ts";
-import { readHostResolvers } from "./os/host-resolvers.ts";
-import { ownersOfHost } from "./os/host-users.ts";
-import { closeLeftBehind, type LeftBehind } from "./os/left-behind.ts";
-import { endListeners, storedName, threadOf } from "./os/listener-names.ts";
-import { collectGarbage, MemoryTidy, offerToOomKiller, shrinkHeap } from "./os/memory.ts";
-import { NetworkNamespaces } from "./os/network-namespaces.ts";
-import { type KeptDescriptor, managerWords, Notifier, type ServiceManager } from "./os/notify.ts";
-import { hostRunner } from "./os/redirect/runner.ts";
-import { findPredecessor, type Predecessor, startSuccessor } from "./os/successor.ts";
-import { startThread } from "./os/thread.ts";
-import { isUnitStopping } from "./os/unit-job.ts";
+import { GossipPool } from "./control/gossip/gossip-pool.ts";
+import { ContainerWatch } from "./control/host/container-watch.ts";
+import { NameBoard } from "./control/host/dns-cache.ts";
+import { HostRedirect } from "./control/host/host-redirect.ts";
+import { ProbesWhenDeclared } from "./control/host/probes-when-declared.ts";
+import { HostNamesWatch } from "./control/host/resolver-watcher.ts";
+import { TaskNetworks } from "./control/host/task-networks.ts";
+import { IssuerKeyBoard } from "./control/identity/jwks-refresher.ts";
+import { issuerKeyStore } from "./control/identity/jwks-store.ts";
+import { AGENT_VERSION, type AgentOptions } from "./control/state/options.ts";
+import { DataThreads } from "./control/supervisor/data-threads.ts";
+import { ThreadCount } from "./control/supervisor/thread-count.ts";
+import type { FromThread, ThreadKeys, ToThread } from "./control/supervisor/thread-messages.ts";
+import { BuildSwitch, troubleOf } from "./control/upgrade/build-switch.ts";
+import { type Generations, makeGenerations } from "./control/upgrade/generations.ts";
+import { holdsRelays, MOVE_LIMIT_MS, RelayMoves } from "./control/upgrade/relay-moves.ts";
+import { Upgrade } from "./control/upgrade/upgrade.ts";
+import { ContainerCgroups } from "./os/host/container-cgroups.ts";
+import { followContainers } from "./os/host/container-names.ts";
+import { hostAddresses, listensIpv6 } from "./os/host/host-facts.ts";
+import { readHostResolvers } from "./os/host/host-resolvers.ts";
+import { ownersOfHost } from "./os/host/host-users.ts";
+import { NetworkNamespaces } from "./os/host/network-namespaces.ts";
+import { closeLeftBehind, type LeftBehind } from "./os/loop/leaked-fds.ts";
+import { findBuilds, signalProcess } from "./os/process/builds.ts";
+import { hostRunner } from "./os/process/exec.ts";
+import {
+  type KeptDescriptor,
+  managerWords,
+  Notifier,
+  type ServiceManager,
+} from "./os/process/sd-notify.ts";
+import { findPredecessor, type Predecessor, startSuccessor } from "./os/process/successor.ts";
+import { isUnitStopping } from "./os/process/unit-job.ts";
+import { systemClock, systemTimers } from "./os/sys/clock.ts";
+import { FilePages, filePagesKib } from "./os/sys/file-pages.ts";
+import { collectGarbage, MemoryTidy, offerToOomKiller, shrinkHeap } from "./os/sys/memory.ts";
+import { startThread } from "./os/sys/thread.ts";
+import { Waiters } from "./os/sys/waiters.ts";
+import { endListeners, storedName, threadOf } from "./os/tcp/listener-names.ts";
+import { wholeSnapshot } from "./policy/lookup/snapshot-parts.ts";
 import type { Snapshot } from "./policy/snapshot.ts";
-import { wholeSnapshot } from "./policy/snapshot-parts.ts";
+import { TakenWatch, thisHost } from "./redirect/port-conflict-watcher.ts";
 import {
   CALLER_SLOTS,
   namesConfig,
@@ -180,7 +185,7 @@ export class Agent {
       ...this.#deps,
       store: issuerKeyStore(options.stateDir, () => !this.#upgrade.isDone),
       fetch: async (url, timeoutMs) => {
-        const { fetchIssuerKeys } = await import("./control/fetch-issuer-keys.ts"); // few hosts need it
+        const { fetchIssuerKeys } = await import("./control/identity/jwks-fetch.ts"); // few hosts need it
         const { plane, client } = this.#control ?? {};
         return fetchIssuerKeys(url, timeoutMs, { snapshot: plane?.snapshot, client });
       },
@@ -435,7 +440,7 @@ export class Agent {
         watch: (watch) => this.#watch(watch),
         upgrade: (order) => this.#builds.order(order),
         ownReport: async () => {
-          const { ownReport } = await import("./control/own-report.ts");
+          const { ownReport } = await import("./control/admin/own-report.ts");
           return ownReport(this.#status(), this.#source().certificates());
         },
         onKeys: (keys) => this.#useKeys(keys),
@@ -580,7 +585,7 @@ export class Agent {
   }
 
   async #watch(watch: unknown): ReturnType<WatchDesk["read"]> {
-    const { WatchDesk } = await import("./control/watch-desk.ts");
+    const { WatchDesk } = await import("./control/admin/tap.ts");
     this.#watches ??= new WatchDesk({
       ...this.#deps,
       threads: () => this.#threads.all.filter((one) => !one.isDrained).map(({ handle }) => handle),

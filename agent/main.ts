@@ -1,8 +1,8 @@
 // `meshctl agent`: runs until it is told to stop.
 import { statSync } from "node:fs";
 import { startAgent } from "./agent.ts";
-import type { AgentOptions } from "./control/agent-options.ts";
-import { openServiceManager } from "./os/notify.ts";
+import type { AgentOptions } from "./control/state/options.ts";
+import { openServiceManager } from "./os/process/sd-notify.ts";
 
 export async function runAgent(options: AgentOptions): Promise<void> {
   refuseRoot(options);

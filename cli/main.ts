@@ -1,9 +1,10 @@
 // The one entry of the executable. Wires the CLI to the agent, the server and the redirect, each loaded only when it runs:
 // `meshctl agent` must not pay for what an operator's command needs, nor the other way round.
-import type { AgentOptions } from "./agent-options.ts";
-import type { ApplyOptions, Programs, RedirectVerb } from "./programs.ts";
+
+import { processTerminal } from "./base/terminal.ts";
+import type { AgentOptions } from "./options/agent-options.ts";
+import type { ApplyOptions, Programs, RedirectVerb } from "./options/programs.ts";
 import { TAKEN_OUT, withoutToken } from "./shown-token.ts";
-import { processTerminal } from "./terminal.ts";
 
 const PROGRAMS: Programs = {
   agent: async (options) => (await import("../agent/main.ts")).runAgent(options),
@@ -11,27 +12,27 @@ const PROGRAMS: Programs = {
   checkSources: async (file) => (await import("../registry/main.ts")).readSources(file),
   migrate: async (options) => (await import("../registry/main.ts")).migrateServer(options),
   join: async (token, stateDir, choice) => {
-    const { joinHost } = await import("../agent/control/join.ts");
+    const { joinHost } = await import("../agent/control/identity/join.ts");
     return joinHost(token, stateDir, { wallMs: () => Date.now(), log: await stderrLog() }, choice);
   },
   redirect,
   containers: async (tell) =>
-    (await import("../agent/os/container-runtimes.ts")).tellContainers(tell),
+    (await import("../agent/os/host/container-runtimes.ts")).tellContainers(tell),
   tryRedirect: tryIt,
   kernelGaps: async ({ mode, dns }) => {
     const [{ kernelGaps }, { hostRunner }, { kernelHasIpv6 }] = await Promise.all([
-      import("../agent/control/redirect-trial.ts"),
-      import("../agent/os/redirect/runner.ts"),
-      import("../agent/os/host-facts.ts"),
+      import("../agent/redirect/dry-run.ts"),
+      import("../agent/os/process/exec.ts"),
+      import("../agent/os/host/host-facts.ts"),
     ]);
     return kernelGaps({ backend: "nft", mode, dns, hasIpv6: kernelHasIpv6() }, hostRunner());
   },
   refuseHost: async ({ dns, redirect: how }) => {
     if (!dns || how === "none") return undefined;
     const [{ capturedOf }, { readHostResolvers }, { refuseResolvers }] = await Promise.all([
-      import("../agent/control/host-names.ts"),
-      import("../agent/os/host-resolvers.ts"),
-      import("../agent/os/redirect/input.ts"),
+      import("../agent/control/host/resolver-watcher.ts"),
+      import("../agent/os/host/host-resolvers.ts"),
+      import("../agent/redirect/plan/input.ts"),
     ]);
     return refuseResolvers(capturedOf(readHostResolvers()));
   },
@@ -39,9 +40,9 @@ const PROGRAMS: Programs = {
 
 async function tryIt({ redirect: backend, mode, dns }: AgentOptions) {
   const [{ tryRedirect }, { openEmptyNetwork }, { kernelHasIpv6 }] = await Promise.all([
-    import("../agent/control/redirect-trial.ts"),
-    import("../agent/os/redirect/empty-network.ts"),
-    import("../agent/os/host-facts.ts"),
+    import("../agent/redirect/dry-run.ts"),
+    import("../agent/redirect/empty-network.ts"),
+    import("../agent/os/host/host-facts.ts"),
   ]);
   const chosen = backend === "none" ? "auto" : backend;
   return tryRedirect({ backend: chosen, mode, dns, hasIpv6: kernelHasIpv6() }, openEmptyNetwork);
@@ -56,24 +57,24 @@ async function stderrLog() {
 async function redirect(verb: RedirectVerb, options: AgentOptions, how: ApplyOptions = {}) {
   const [agent, tool, { readStoredSnapshot }, facts, { hostRunner }, { MESH_PORT }, users, names] =
     await Promise.all([
-      import("../agent/control/agent-options.ts"),
-      import("../agent/control/redirect-tool.ts"),
-      import("../agent/control/stored-snapshot.ts"),
-      import("../agent/os/host-facts.ts"),
-      import("../agent/os/redirect/runner.ts"),
-      import("../agent/api/mesh-wire.ts"),
-      import("../agent/os/host-users.ts"),
+      import("../agent/control/state/options.ts"),
+      import("../agent/redirect/command.ts"),
+      import("../agent/control/config/stored-snapshot.ts"),
+      import("../agent/os/host/host-facts.ts"),
+      import("../agent/os/process/exec.ts"),
+      import("../agent/api/session/mesh-wire.ts"),
+      import("../agent/os/host/host-users.ts"),
       Promise.all([
-        import("../agent/control/host-names.ts"),
-        import("../agent/os/host-resolvers.ts"),
+        import("../agent/control/host/resolver-watcher.ts"),
+        import("../agent/os/host/host-resolvers.ts"),
       ]),
     ]);
   const [{ capturedOf }, { readHostResolvers }] = names;
   const { stateDir } = options;
   const stored = { stateDir, build: agent.AGENT_BUILD, addresses: facts.hostAddresses() };
   const log = await stderrLog();
-  const { RedirectCommand } = await import("../agent/control/redirect-undo.ts");
-  const { ContainerCgroups } = await import("../agent/os/container-cgroups.ts");
+  const { RedirectCommand } = await import("../agent/redirect/auto-revert.ts");
+  const { ContainerCgroups } = await import("../agent/os/host/container-cgroups.ts");
   return new RedirectCommand(
     {
       backend: options.redirect === "none" ? "auto" : options.redirect,
@@ -108,7 +109,7 @@ const words = process.argv.slice(2);
 const hidden = withoutToken(words);
 if (hidden !== undefined) {
   // Before all else: while the token is among the arguments, every user of the host can read it.
-  const { restartWith } = await import("../agent/os/restart.ts");
+  const { restartWith } = await import("../agent/os/process/restart.ts");
   restartWith(hidden.words, { name: TAKEN_OUT, text: hidden.token });
 }
 const [first, ...rest] = words;
@@ -116,7 +117,7 @@ const isAnswered = ["--help", "-h", "--check-config"].some((word) => rest.includ
 if (first === "agent" && !isAnswered) await startAgent(rest);
 else {
   if (first === "server" && !isAnswered)
-    (await import("../agent/os/runtime-options.ts")).useServerRuntimeOptions();
+    (await import("../agent/os/process/runtime-options.ts")).useServerRuntimeOptions();
   const { runCli } = await import("./run.ts");
   await end(await runCli(words, processTerminal(), PROGRAMS));
 }
@@ -124,11 +125,11 @@ else {
 /** Past commander and all packages of the CLI: from exec to the first request counts in milliseconds. */
 async function startAgent(options: readonly string[]): Promise<void> {
   try {
-    const { useRuntimeOptions } = await import("../agent/os/runtime-options.ts");
+    const { useRuntimeOptions } = await import("../agent/os/process/runtime-options.ts");
     useRuntimeOptions();
-    const { prepareThread } = await import("../agent/os/thread.ts");
+    const { prepareThread } = await import("../agent/os/sys/thread.ts");
     prepareThread();
-    const { parseAgentOptions } = await import("./agent-options.ts");
+    const { parseAgentOptions } = await import("./options/agent-options.ts");
     await PROGRAMS.agent(parseAgentOptions(options));
     await end(0);
   } catch (error) {

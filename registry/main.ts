@@ -1,13 +1,13 @@
 // `meshctl server`: options in, a running config server out, until SIGTERM or SIGINT.
 
 import { existsSync } from "node:fs";
-import { SERVER_GOSSIP_PORT } from "../agent/api/gossip.ts";
-import { SERVER_PORT } from "../agent/api/session.ts";
+import { SERVER_GOSSIP_PORT } from "../agent/api/session/gossip.ts";
+import { SERVER_PORT } from "../agent/api/session/session.ts";
 import { LineLog, type LogLevel } from "../agent/base/log.ts";
-import { ServiceLife } from "../agent/control/service-life.ts";
-import { systemClock, systemTimers } from "../agent/os/clock.ts";
-import { collectOnGrowth } from "../agent/os/memory.ts";
-import { Notifier, openServiceManager } from "../agent/os/notify.ts";
+import { ServiceLife } from "../agent/control/admin/systemd-status.ts";
+import { Notifier, openServiceManager } from "../agent/os/process/sd-notify.ts";
+import { systemClock, systemTimers } from "../agent/os/sys/clock.ts";
+import { collectOnGrowth } from "../agent/os/sys/memory.ts";
 import { startRegistry } from "./registry.ts";
 import type { Moved } from "./store/migrate.ts";
 

@@ -3,24 +3,24 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { parseJoinToken } from "../agent/api/join-token.ts";
-import type { ApplyResponse, MeshStatus } from "../agent/api/operator-api.ts";
+import type { ApplyResponse, MeshStatus } from "../agent/api/operator/operator-api.ts";
 import { SUPPORTED_KINDS } from "../agent/api/resource.ts";
+import { hostIdentity, serverIdentity } from "../agent/api/schema/spiffe.ts";
+import { parseJoinToken } from "../agent/api/session/join-token.ts";
 import {
   type CertificateResponse,
   COPY_CLOSE_CODE,
   type JoinResponse,
   type SelfResponse,
-} from "../agent/api/session.ts";
-import { hostIdentity, serverIdentity } from "../agent/api/spiffe.ts";
+} from "../agent/api/session/session.ts";
 import { SILENT_LOG } from "../agent/base/log.ts";
-import { systemClock, systemTimers } from "../agent/os/clock.ts";
+import { systemClock, systemTimers } from "../agent/os/sys/clock.ts";
 import { isSignedBy } from "../agent/pki/signature.ts";
 import { verifyChain } from "../agent/pki/verify-chain.ts";
 import { createCsr } from "../agent/pki/x509.ts";
-import { ask, type Credentials, TestAgent } from "../test/support/config-server-client.ts";
-import { VirtualClock } from "../test/support/virtual-clock.ts";
-import { CSRS_PER_REQUEST_MAX } from "./http/agents.ts";
+import { VirtualClock } from "../test/support/base/virtual-clock.ts";
+import { ask, type Credentials, TestAgent } from "../test/support/server/config-server-client.ts";
+import { CSRS_PER_REQUEST_MAX } from "./http/routes/agents.ts";
 import { type Registry, startRegistry } from "./registry.ts";
 
 const TRUST_DOMAIN = "mesh.test";

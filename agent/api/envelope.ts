@@ -2,7 +2,6 @@
 // Kubernetes kind to skip, something Istio has that we do not yet, or nothing we know.
 
 import { kindsOfEnvoy, refuseForEnvoy } from "./envoy-kinds.ts";
-import { type Finding, isMapping, missing, readMetadata, unknownField } from "./metadata.ts";
 import {
   DEFAULT_NAMESPACE,
   groupOf,
@@ -13,8 +12,9 @@ import {
   kindOf,
   typeOf,
 } from "./resource.ts";
-import type { ResourceDocument } from "./session.ts";
-import { suggest } from "./suggest.ts";
+import { type Finding, isMapping, missing, readMetadata, unknownField } from "./schema/metadata.ts";
+import { suggest } from "./schema/suggest.ts";
+import type { ResourceDocument } from "./session/session.ts";
 
 export interface Envelope {
   readonly apiVersion: string;

@@ -1,4 +1,4 @@
-// docs/resources.md, made from the schemas: what people read is what is checked. Written by test/support/write-resource-docs.ts.
+// docs/resources.md, made from the schemas: what people read is what is checked. Written by test/docs/write-resource-docs.ts.
 import * as z from "zod";
 import { SPEC_SCHEMAS } from "./parse-resource.ts";
 import { KIND_NAMES, KINDS, type Kind } from "./resource.ts";

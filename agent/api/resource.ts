@@ -1,28 +1,32 @@
 // Resources as values: which kinds there are, what one is called, and its typed spec. No schema is loaded here, so an
 // agent that starts from disk does not pay for zod; parse-resource.ts makes ResourceDocuments, and only it does.
-import type { BackendTlsPolicySpec } from "./backend-tls-policy.ts";
-import type { ConcurrencyLimitSpec } from "./concurrency-limit.ts";
-import type { TcpRouteSpec, TlsRouteSpec, UdpRouteSpec } from "./connection-route.ts";
-import type { DestinationRuleSpec } from "./destination-rule.ts";
-import type { GatewaySpec } from "./gateway.ts";
-import type { GatewayClassSpec, ListenersSpec, ReferenceGrantSpec } from "./gateway-api.ts";
-import type { GrpcRouteSpec } from "./grpc-route.ts";
-import type { HttpRouteSpec } from "./http-route.ts";
-import type { ListenerSetSpec } from "./listener-set.ts";
-import type { MeshConfigSpec } from "./mesh-config.ts";
-import type { ProxyConfigSpec } from "./proxy-config.ts";
-import type { RateLimitSpec } from "./rate-limit.ts";
-import type { RequestAuthenticationSpec } from "./request-authentication.ts";
-import type { RolloutSpec } from "./rollout.ts";
-import type { AuthorizationPolicySpec, PeerAuthenticationSpec } from "./security.ts";
-import type { ServiceEntrySpec, WorkloadEntrySpec } from "./service-entry.ts";
-import type { ResourceDocument } from "./session.ts";
-import type { SidecarSpec } from "./sidecar.ts";
-import type { TaskWorkloadSpec } from "./task-workload.ts";
-import type { TelemetrySpec } from "./telemetry.ts";
-import type { VirtualServiceSpec } from "./virtual-service.ts";
-import type { WorkloadSpec, WrittenWorkloadSpec } from "./workload.ts";
-import type { WorkloadGroupSpec } from "./workload-group.ts";
+import type { BackendTlsPolicySpec } from "./gateway-api/backend-tls-policy.ts";
+import type { TcpRouteSpec, TlsRouteSpec, UdpRouteSpec } from "./gateway-api/connection-route.ts";
+import type {
+  GatewayClassSpec,
+  ListenersSpec,
+  ReferenceGrantSpec,
+} from "./gateway-api/gateway-api.ts";
+import type { GrpcRouteSpec } from "./gateway-api/grpc-route.ts";
+import type { HttpRouteSpec } from "./gateway-api/http-route.ts";
+import type { ListenerSetSpec } from "./gateway-api/listener-set.ts";
+import type { ConcurrencyLimitSpec } from "./ironmesh/concurrency-limit.ts";
+import type { MeshConfigSpec } from "./ironmesh/mesh-config.ts";
+import type { RateLimitSpec } from "./ironmesh/rate-limit.ts";
+import type { RolloutSpec } from "./ironmesh/rollout.ts";
+import type { TaskWorkloadSpec } from "./ironmesh/task-workload.ts";
+import type { WorkloadSpec, WrittenWorkloadSpec } from "./ironmesh/workload.ts";
+import type { DestinationRuleSpec } from "./networking/destination-rule.ts";
+import type { GatewaySpec } from "./networking/gateway.ts";
+import type { ProxyConfigSpec } from "./networking/proxy-config.ts";
+import type { ServiceEntrySpec, WorkloadEntrySpec } from "./networking/service-entry.ts";
+import type { SidecarSpec } from "./networking/sidecar.ts";
+import type { VirtualServiceSpec } from "./networking/virtual-service.ts";
+import type { WorkloadGroupSpec } from "./networking/workload-group.ts";
+import type { RequestAuthenticationSpec } from "./security/request-authentication.ts";
+import type { AuthorizationPolicySpec, PeerAuthenticationSpec } from "./security/security.ts";
+import type { ResourceDocument } from "./session/session.ts";
+import type { TelemetrySpec } from "./telemetry/telemetry.ts";
 
 export interface SpecOfKind {
   VirtualService: VirtualServiceSpec;

@@ -1,6 +1,7 @@
 // One line about a resource, for tables.
 
-import type { ListenersSpec } from "./gateway-api.ts";
+import type { ListenersSpec } from "./gateway-api/gateway-api.ts";
+import type { RolloutSpec } from "./ironmesh/rollout.ts";
 import {
   isKind,
   kindOf,
@@ -33,9 +34,8 @@ import {
   readWorkloadEntry,
   readWorkloadGroup,
 } from "./resource.ts";
-import type { RolloutSpec } from "./rollout.ts";
-import type { AuthorizationPolicySpec } from "./security.ts";
-import type { ResourceDocument } from "./session.ts";
+import type { AuthorizationPolicySpec } from "./security/security.ts";
+import type { ResourceDocument } from "./session/session.ts";
 
 export function summaryOf(doc: ResourceDocument): string {
   const kind = kindOf(doc);

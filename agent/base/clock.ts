@@ -1,5 +1,5 @@
-// Time and randomness as arguments, so that a seed reproduces a run. agent/os/clock.ts has the real ones,
-// test/support/virtual-clock.ts the virtual one.
+// Time and randomness as arguments, so that a seed reproduces a run. agent/os/sys/clock.ts has the real ones,
+// test/support/base/virtual-clock.ts the virtual one.
 
 export interface Clock {
   /** Monotonic milliseconds with a fraction; cheap enough for every request. */

@@ -1,7 +1,7 @@
-// How the config server marks the Workload that it makes for a task (registry/push/task-members.ts). The marks are metadata, which
+// How the config server marks the Workload that it makes for a task (registry/model/task-members.ts). The marks are metadata, which
 // older agents ignore: they identify the task by `spec.process` alone. See docs/decisions/0082-task-identities.md.
-import { CGROUPS_MAX, isCgroupPath } from "./cgroup-path.ts";
-import { isContainerName } from "./containers-line.ts";
+import { CGROUPS_MAX, isCgroupPath } from "./net/cgroup-path.ts";
+import { isContainerName } from "./net/containers-line.ts";
 
 type Texts = { readonly [name: string]: string };
 

@@ -38,7 +38,7 @@ test("nor does what wires an agent and its data threads, down to the command lin
   // The data path's own: names, address blocks, RE2 of routes.
   expect(await atStart("agent/thread/worker.ts")).toEqual(["dns-packet", "ipaddr.js", "re2js"]);
   expect(await atStart("cli/main.ts")).toEqual([]);
-  expect(await atStart("cli/agent-options.ts")).toEqual([]);
+  expect(await atStart("cli/options/agent-options.ts")).toEqual([]);
 });
 
 test("nor the runtime's own larger modules: each is 3 to 13 ms of a start, on whose end traffic waits", async () => {

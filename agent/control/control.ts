@@ -1,21 +1,32 @@
 // The control side of one agent, put together: what it knows from disk serves first, then it talks to the config server.
 // agent.ts gives it the kernel's things and the data threads' ears; it decides nothing about traffic.
-import type { DecisionAnswer } from "../api/decisions.ts";
+import type { DecisionAnswer } from "../api/session/decisions.ts";
 import type { Clock, Random, Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import type { Result } from "../base/result.ts";
 import type { Slots } from "../base/slots.ts";
-import type { TableView } from "../observe/prometheus.ts";
-import { startCompilerThread } from "../os/thread.ts";
+import type { TableView } from "../observe/metrics/prometheus.ts";
+import { startCompilerThread } from "../os/sys/thread.ts";
 import type { TrustBundle } from "../pki/trust-bundle.ts";
-import { ANNOUNCED } from "../policy/closed/enforced-fields.ts";
+import { ANNOUNCED } from "../policy/fail-closed/enforced-fields.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
-import { AGENT_BUILD } from "./agent-options.ts";
-import { PkiCertificateMaker } from "./certificate-maker.ts";
-import { CompilerThreads } from "./compiler-threads.ts";
-import { ConfigPlane, loadCompiler, type StepGate } from "./config-plane.ts";
-import { EdgeReporter } from "./edge-reporter.ts";
-import { GivenCredentials } from "./given-credentials.ts";
+import type { RedirectView } from "./adopt/step-run.ts";
+import { StepsWhenSent } from "./adopt/steps-when-sent.ts";
+import { OwnAddresses } from "./client/own-addresses.ts";
+import { type ClientConfig, HttpsServerClient, type ServerClient } from "./client/server-client.ts";
+import { type ServerTlsOptions, serverTls } from "./client/server-tls.ts";
+import { ConfigPlane, loadCompiler, type StepGate } from "./config/applier.ts";
+import { CompilerThreads } from "./config/compiler-threads.ts";
+import { DiskSnapshotStore } from "./config/snapshot-store.ts";
+import type { PoolList } from "./gossip/member-list.ts";
+import { PkiCertificateMaker } from "./identity/csr.ts";
+import { GivenCredentials } from "./identity/gateway-secrets.ts";
+import { IdentityKeeper } from "./identity/identity.ts";
+import { DiskIdentityFiles } from "./identity/identity-files.ts";
+import { EdgeReporter } from "./session/edge-reporter.ts";
+import { RolloutReporter } from "./session/rollout-reporter.ts";
+import { ServerSession, type SessionDeps } from "./session/server-session.ts";
+import { WebSocketTransport } from "./session/websocket-transport.ts";
 import {
   type HostState,
   noteExpulsion,
@@ -23,20 +34,9 @@ import {
   openTrust,
   readHostState,
   writeTrust,
-} from "./host-state.ts";
-import { IdentityKeeper } from "./identity.ts";
-import { DiskIdentityFiles } from "./identity-files.ts";
-import { OwnAddresses } from "./own-addresses.ts";
-import type { PoolList } from "./pool-list.ts";
-import { RolloutReporter } from "./rollout-reporter.ts";
-import { type ClientConfig, HttpsServerClient, type ServerClient } from "./server-client.ts";
-import { ServerSession, type SessionDeps } from "./server-session.ts";
-import { type ServerTlsOptions, serverTls } from "./server-tls.ts";
-import { DiskSnapshotStore } from "./snapshot-store.ts";
-import type { RedirectView } from "./steps/step-run.ts";
-import { StepsWhenSent } from "./steps/steps-when-sent.ts";
-import type { ThreadKeys } from "./thread-messages.ts";
-import { WebSocketTransport } from "./websocket-transport.ts";
+} from "./state/host-state.ts";
+import { AGENT_BUILD } from "./state/options.ts";
+import type { ThreadKeys } from "./supervisor/thread-messages.ts";
 
 export interface ControlConfig {
   readonly stateDir: string;
@@ -137,11 +137,11 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
       choice,
       onExpelled: () => void noteExpulsion(config.stateDir, host, deps.log),
       verify: async (signed) => {
-        const { verifyManifest } = await import("./manifest.ts"); // ASN.1: not at the start
+        const { verifyManifest } = await import("./session/manifest.ts"); // ASN.1: not at the start
         return verifyManifest(signed, host.host, trust, deps.clock.wallMs());
       },
       verifySigned: async (signed) =>
-        (await import("./manifest.ts")).verifySigned(signed, trust, deps.clock.wallMs()),
+        (await import("./session/manifest.ts")).verifySigned(signed, trust, deps.clock.wallMs()),
     },
   );
   const addresses = new OwnAddresses({

@@ -1,4 +1,4 @@
-// What a member of the pool needs of the network; os/gossip-socket.ts has it.
+// What a member of the pool needs of the network; agent/os/udp/gossip-socket.ts has it.
 import type { MemberAddress } from "./roster.ts";
 
 export interface GossipNet {

@@ -4,7 +4,7 @@
 // the kernel's neighbour table do not grow with the pool (record 85). It then keeps records only of contacts, senders and subjects of rumours.
 import type { Random } from "../base/clock.ts";
 import { Member } from "./member.ts";
-import { placeOf } from "./place.ts";
+import { placeOf } from "./ring-hash.ts";
 import { type MemberAddress, Roster } from "./roster.ts";
 
 /** Other members. Beyond that a pool is large, and gossips more sparingly (swim.ts, record 87). */

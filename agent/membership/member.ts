@@ -1,7 +1,7 @@
 // This member's record of another one: the pool's claim about it (status, incarnation), and what this member saw itself.
 import type { Status } from "./claim.ts";
-import { placeOf } from "./place.ts";
 import type { WallReading } from "./pool-clock.ts";
+import { placeOf } from "./ring-hash.ts";
 import type { MemberAddress } from "./roster.ts";
 import type { Suspicion } from "./suspicion.ts";
 

@@ -5,7 +5,7 @@ import type { Message } from "./codec.ts";
 import { type HeartbeatPlan, TOKEN_BYTES } from "./heartbeats.ts";
 import type { Member } from "./member.ts";
 import type { MemberTable } from "./member-table.ts";
-import { placeOf } from "./place.ts";
+import { placeOf } from "./ring-hash.ts";
 
 /** This member's end of heartbeats, which another thread may run. */
 export interface HeartbeatSeat {

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../test/support/virtual-clock.ts";
+import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { CLOCK_OFF_MS } from "../base/clock.ts";
 import { clockClaim, PoolClock, wallMsIn } from "./pool-clock.ts";
 

@@ -1,7 +1,7 @@
 // The server's member list, sorted by place in the ring. It is immutable and holds no state of any member, so the members of a simulated
 // pool share one. A lookup is a binary search, so a roster needs no index.
 import { isMemberName } from "./codec.ts";
-import { placeOf } from "./place.ts";
+import { placeOf } from "./ring-hash.ts";
 
 /** As the server tells it: names and addresses never come from gossip. */
 export interface MemberAddress {

@@ -1,4 +1,4 @@
-// base/net.ts on real sockets: plain ones on our epoll, those of the mesh and of TLS to outside services on the runtime's TLS.
+// agent/base/net/net.ts on real sockets: plain ones on our epoll, those of the mesh and of TLS to outside services on the runtime's TLS.
 import { type Log, SILENT_LOG } from "../base/log.ts";
 import type {
   DialTarget,
@@ -7,16 +7,16 @@ import type {
   Scratch,
   Stream,
   StreamHandler,
-} from "../base/net.ts";
+} from "../base/net/net.ts";
 import { err, type Result } from "../base/result.ts";
-import type { AppDials } from "./app-dials.ts";
-import { type Loop, SCRATCH_AT, STAGE_AT, STAGE_BYTES } from "./loop.ts";
-import type { MeshTls } from "./mesh-tls.ts";
-import { OutsideDials } from "./outside-tls.ts";
-import { OwnSources } from "./own-sources.ts";
-import { APP_MARK, NEIGHBOUR_MARK, PUBLISHED_MARK } from "./redirect/rules.ts";
-import { connectTcp, connectUnix } from "./socket.ts";
-import { SCRATCH_END, TcpStream } from "./tcp.ts";
+import { APP_MARK, NEIGHBOUR_MARK, PUBLISHED_MARK } from "../redirect/plan/rules.ts";
+import { type Loop, SCRATCH_AT, STAGE_AT, STAGE_BYTES } from "./loop/loop.ts";
+import { connectTcp, connectUnix } from "./loop/socket.ts";
+import { OwnSources } from "./tcp/source-address.ts";
+import { SCRATCH_END, TcpStream } from "./tcp/tcp.ts";
+import type { AppDials } from "./tcp/transparent-dial.ts";
+import type { MeshTls } from "./tls/mesh-tls.ts";
+import { OutsideDials } from "./tls/originate.ts";
 
 /** Before the path of a socket in the file system, or `@NAME` of one beside it. */
 const UNIX = "unix://";

@@ -1,14 +1,14 @@
 // The listeners of one data thread. All threads open the same ports (SO_REUSEPORT); the kernel spreads connections over them.
-import type { MeshRefusal, OriginalDestination, Stream } from "../base/net.ts";
-import { ContainerCalls } from "./forgotten-calls.ts";
-import type { ListenerStore, Purpose } from "./listener-store.ts";
-import type { Loop } from "./loop.ts";
-import type { MeshIdentityKey, MeshKeys, MeshTls } from "./mesh-tls.ts";
-import type { KeptDescriptor } from "./notify.ts";
-import { RedirectedCalls } from "./redirected-calls.ts";
-import { localEnd } from "./socket.ts";
-import type { TcpStream } from "./tcp.ts";
-import { type TcpAcceptor, TcpListener } from "./tcp-listener.ts";
+import type { MeshRefusal, OriginalDestination, Stream } from "../base/net/net.ts";
+import { ContainerCalls } from "./container-conntrack.ts";
+import type { Loop } from "./loop/loop.ts";
+import { localEnd } from "./loop/socket.ts";
+import type { KeptDescriptor } from "./process/sd-notify.ts";
+import type { ListenerStore, Purpose } from "./tcp/listener-store.ts";
+import { RedirectedCalls } from "./tcp/original-destinations.ts";
+import type { TcpStream } from "./tcp/tcp.ts";
+import { type TcpAcceptor, TcpListener } from "./tcp/tcp-listener.ts";
+import type { MeshIdentityKey, MeshKeys, MeshTls } from "./tls/mesh-tls.ts";
 
 export interface ListenerPorts {
   readonly hostListenerPort: number;

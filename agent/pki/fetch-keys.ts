@@ -2,13 +2,13 @@
 // Connect Discovery 1.0). What comes is bounded in time and size, and read for keys alone.
 import { readFile } from "node:fs/promises";
 import type { IncomingMessage } from "node:http";
-import { isMapping } from "../api/metadata.ts";
+import { isMapping } from "../api/schema/metadata.ts";
 import {
   KEY_SET_CHARS_MAX,
   keysUrlProblem,
   type PublicKey,
   parseKeySet,
-} from "../api/token-keys.ts";
+} from "../api/security/jwks.ts";
 import { err, ok, type Result } from "../base/result.ts";
 
 export interface Place {

@@ -1,6 +1,6 @@
 // Signatures of tokens (JWS), by the `jose` package. Loaded when the first token comes: hosts without RequestAuthentication never do.
 import { type CryptoKey, compactVerify, importJWK, type JWK } from "jose";
-import type { PublicKey } from "../api/token-keys.ts";
+import type { PublicKey } from "../api/security/jwks.ts";
 
 /** Importing a key costs as much as a verification. By algorithm, since a key is for one alone. */
 const imported = new WeakMap<PublicKey, Map<string, Promise<CryptoKey | Uint8Array>>>();

@@ -2,7 +2,7 @@
 // The TLS library checks chains too; this is for what TLS does not carry (manifests, answers of the server) and for the rules
 // that TLS does not know. Whoever presents a chain is a stranger: everything is bounded, nothing throws.
 import type * as X509 from "@peculiar/x509";
-import { parseSpiffeId } from "../api/spiffe.ts";
+import { parseSpiffeId } from "../api/schema/spiffe.ts";
 import { err, ok, type Result } from "../base/result.ts";
 import { CHAIN_LENGTH_MAX } from "./chain-length.ts";
 import { readPem } from "./pem.ts";

@@ -2,7 +2,7 @@
 // leave their host. ECDSA P-256 throughout. Time is an argument. verify-chain.ts is the other half: what is believed.
 import { createPrivateKey, type KeyObject, randomBytes } from "node:crypto";
 import type * as X509 from "@peculiar/x509";
-import { parseSpiffeId } from "../api/spiffe.ts";
+import { parseSpiffeId } from "../api/schema/spiffe.ts";
 import { err, ok, type Result } from "../base/result.ts";
 import { readOwnCsr, uriExtension, writeLeaf } from "./leaf-der.ts";
 import { readPem, writePem } from "./pem.ts";

@@ -1,6 +1,6 @@
 // What AuthorizationPolicy resources compile to, for one local port: part of the snapshot. Data only.
 
-import type { Authority } from "./authority.ts";
+import type { Authority } from "./ext-authz-provider.ts";
 import type { PolicyReach } from "./listener-clients.ts";
 
 /** DENY is looked at first, then ALLOW; no ALLOW policy at all: allowed (Istio's order). */
@@ -55,7 +55,7 @@ export interface SourceMatch {
   readonly notTrustDomains?: Patterns | undefined;
   readonly ipBlocks?: readonly string[] | undefined;
   readonly notIpBlocks?: readonly string[] | undefined;
-  /** Where the request began: see client-address.ts. */
+  /** Where the request began: see agent/policy/authz/client-address.ts. */
   readonly remoteIpBlocks?: readonly string[] | undefined;
   readonly notRemoteIpBlocks?: readonly string[] | undefined;
 }

@@ -1,6 +1,6 @@
 // What a snapshot says of clusters and their endpoints: where they are, how they are reached and balanced, and what they may be asked for.
-import type { GatewayAddress, Http2Terms, KeepaliveTimes, OutsideTls } from "../base/net.ts";
-import type { Labels } from "./labels.ts";
+import type { GatewayAddress, Http2Terms, KeepaliveTimes, OutsideTls } from "../base/net/net.ts";
+import type { Labels } from "./match/labels.ts";
 
 /** Bytes that an endpoint receives on a new connection before those of the client. */
 export type Greeting =
@@ -208,7 +208,7 @@ export const ADDRESSES_PER_NAME_MAX = 16;
 
 export interface MeshRoute {
   readonly port: number;
-  /** See agent/api/mesh-wire.ts. */
+  /** See agent/api/session/mesh-wire.ts. */
   readonly serverName: string;
   /** The only SPIFFE ID that is accepted there. */
   readonly identity: string;
@@ -231,7 +231,7 @@ export interface EndpointSlots {
   readonly hostHealth?: number | undefined;
 }
 
-/** Of an endpoint whose block of slots begins there (SLOTS_PER_BLOCK in books.ts). */
+/** Of an endpoint whose block of slots begins there (SLOTS_PER_BLOCK in agent/policy/compile/inputs/allocators.ts). */
 export const slotsFrom = (first: number): EndpointSlots => ({
   active: first,
   consecutive5xx: first + 1,

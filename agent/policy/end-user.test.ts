@@ -6,8 +6,8 @@ import {
   PAGE,
   question,
   request,
-} from "../../test/support/policy-calls.ts";
-import type { AuthorizationPolicySpec } from "../api/security.ts";
+} from "../../test/support/policy/policy-calls.ts";
+import type { AuthorizationPolicySpec } from "../api/security/security.ts";
 import type { Claims } from "./end-user.ts";
 import { isPrincipalOf } from "./end-user.ts";
 

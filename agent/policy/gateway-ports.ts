@@ -1,6 +1,6 @@
 // Ports on which an agent takes clients of its own (Istio's Gateway), as the data path reads them.
-import type { TlsTerms } from "../base/tls-terms.ts";
-import { wildcardHolds } from "./hosts.ts";
+import type { TlsTerms } from "../base/net/tls-settings.ts";
+import { wildcardHolds } from "./match/hosts.ts";
 import type { HttpRoute, TcpRoute } from "./routing.ts";
 import type { GatewaySettings, InboundPort, LocalWorkload } from "./snapshot.ts";
 

@@ -1,7 +1,7 @@
 // Which hosts reach each other only by a gateway between networks, and which calls it passes on.
-import { parseServerName } from "../api/mesh-wire.ts";
-import type { NetworkGateway } from "../api/session.ts";
-import { meshHost, wildcardHolds } from "./hosts.ts";
+import { parseServerName } from "../api/session/mesh-wire.ts";
+import type { NetworkGateway } from "../api/session/session.ts";
+import { meshHost, wildcardHolds } from "./match/hosts.ts";
 
 /** Whether hosts of `from` reach those of `to` only by a gateway. As in Istio, a network without any is reached directly. */
 export const areApart = (

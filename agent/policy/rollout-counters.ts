@@ -1,6 +1,6 @@
 // An agent's counts of each rollout, in slots that all its threads share: the data path writes them, the main thread reports them to the server.
 import type { Slots } from "../base/slots.ts";
-import { GROUP_SIZE, type Group } from "./judge.ts";
+import { GROUP_SIZE, type Group } from "./canary-analysis.ts";
 import type { Rollout } from "./routing.ts";
 
 /** Positions in Rollout.slots. */

@@ -1,5 +1,5 @@
 // What a snapshot says of routes: which requests and connections they match, and what happens to these.
-import type { Labels } from "./labels.ts";
+import type { Labels } from "./match/labels.ts";
 
 export type StringMatch =
   | { readonly is: "exact"; readonly value: string }
@@ -56,7 +56,7 @@ export interface HeaderOps {
   readonly response: HeaderEdit;
 }
 export interface HeaderEdit {
-  /** Values of `set` and `add` have operators (base/field-format.ts). */
+  /** Values of `set` and `add` have operators (agent/base/format/field-format.ts). */
   readonly isFormat?: true | undefined;
   readonly set: readonly HeaderField[];
   readonly add: readonly HeaderField[];

@@ -3,18 +3,18 @@
 // Numbers that must hold per agent live in shared slots (base/slots.ts); their indices are part of the snapshot and stay
 // the same for the same cluster and endpoint from one snapshot to the next (SlotBook in compile.ts).
 
-import type { ReadinessProbe } from "../api/probe.ts";
-import type { ClosedPart } from "../api/session.ts";
+import type { ReadinessProbe } from "../api/schema/probe.ts";
+import type { ClosedPart } from "../api/session/session.ts";
+import type { TlsTerms } from "../base/net/tls-settings.ts";
 import type { TaskPlaces } from "../base/task-mark.ts";
-import type { TlsTerms } from "../base/tls-terms.ts";
 import type { Authorization, OperationMatch } from "./authorization-rules.ts";
 import type { AppPool, Cluster, Endpoint } from "./clusters.ts";
 import type { GatewayDatagrams, GatewayPort } from "./gateway-ports.ts";
-import type { Labels } from "./labels.ts";
+import type { TokenRule } from "./jwt-rules.ts";
+import type { Labels } from "./match/labels.ts";
 import type { PackedTable } from "./packed-table.ts";
 import type { HttpRoute, Rollout, TcpRoute } from "./routing.ts";
 import type { Telemetry } from "./telemetry.ts";
-import type { TokenRule } from "./token-rules.ts";
 
 export interface Snapshot {
   /** Rises when the server's state was replaced; a lower version is refused unless the epoch rose. */
@@ -51,7 +51,7 @@ export interface Snapshot {
   readonly closed?: readonly ClosedPart[] | undefined;
 }
 
-/** See snapshot-parts.ts. No service in a part has a UDP port, blocks of addresses or a wildcard host. */
+/** See agent/policy/lookup/snapshot-parts.ts. No service in a part has a UDP port, blocks of addresses or a wildcard host. */
 export interface SnapshotParts {
   /** Its rows are of type Part. */
   readonly table: PackedTable;
@@ -74,7 +74,7 @@ export interface HostView extends Sight {
   /** SPIFFE ID that speaks for processes of no workload. */
   readonly identity: string;
   readonly addresses: readonly string[];
-  /** Where another program listens than the workload that declared the port (base/place.ts). Seen by the agent, not compiled; absent: nowhere. */
+  /** Where another program listens than the workload that declared the port (agent/base/net/listen-address.ts). Seen by the agent, not compiled; absent: nowhere. */
   readonly taken?: readonly string[] | undefined;
   /** For programs of no workload. Absent: no resource asks for any. */
   readonly telemetry?: Telemetry | undefined;
@@ -290,7 +290,7 @@ export interface ServicePort {
   readonly cluster: number;
   /** By which it is reached without routes and rules. Absent: every client here sees the service. */
   readonly bare?: number | undefined;
-  /** Changes for clients of these namespaces or workloads (exported.ts), because a DestinationRule of theirs overrides the service's own (Istio looks
+  /** Changes for clients of these namespaces or workloads (agent/policy/match/exported.ts), because a DestinationRule of theirs overrides the service's own (Istio looks
    *  in the client's namespace first). Read through Tables, which knows the client. */
   readonly inNamespace?: { readonly [clientNamespace: string]: PortView } | undefined;
 }

@@ -1,5 +1,5 @@
 // The Telemetry of one workload or host, as the snapshot holds it. Data only.
-import type { LogFormat } from "../api/access-format.ts";
+import type { LogFormat } from "../api/telemetry/access-format.ts";
 
 /** Each field is absent unless a resource asks for it. */
 export interface Telemetry {
@@ -66,7 +66,7 @@ export interface CustomTag {
   readonly value?: string | undefined;
 }
 
-/** The main thread writes to these (control/agent-logs.ts). */
+/** The main thread writes to these (agent/control/admin/agent-logs.ts). */
 export type LogDestination =
   | { readonly is: "stdout" }
   /** `name`: of a file in the agent's log directory. `maxFiles`: rotated files that are kept. `maxBytes` 0: no rotation. */
@@ -89,6 +89,6 @@ export interface LogCollector {
 export interface AccessRule {
   readonly to: LogDestination | LogCollector;
   readonly format: LogFormat;
-  /** In CEL (api/call-filter.ts). Absent: every call. */
+  /** In CEL (agent/api/telemetry/call-filter.ts). Absent: every call. */
   readonly filter?: string | undefined;
 }

@@ -2,9 +2,9 @@
 // protocols) never yields an answer: the caller's deadline decides then.
 import { isName, METHOD, QUERY, TARGET } from "./http1/grammar.ts";
 import { HEAD_LIMITS } from "./http1/head.ts";
+import { NEED_MORE } from "./http1/parse-error.ts";
 import { readLineEnd, readVersion } from "./http1/read-fields.ts";
-import { NEED_MORE } from "./http1/refusal.ts";
-import { PREFACE } from "./http2/frame.ts";
+import { PREFACE } from "./http2/frames/frame.ts";
 
 /** `line_begun`: more is needed too, of what looks like a request so far. */
 export type Detected = "http1" | "http2_preface" | "tls" | "opaque" | "need_more" | "line_begun";

@@ -1,7 +1,7 @@
 // What a load balancer says before its client does: where that client came from. PROXY protocol, versions 1 and 2
 // (https://www.haproxy.org/download/3.2/doc/proxy-protocol.txt). Sans-io: the same bytes, or more of them, are shown until there is an answer.
 import { bytesOf } from "../base/bytes.ts";
-import { ipFamily, parseIpv4, parseIpv6 } from "../base/ip-text.ts";
+import { ipFamily, parseIpv4, parseIpv6 } from "../base/net/ip-text.ts";
 
 export type ProxyHeader =
   | { readonly is: "need_more" }

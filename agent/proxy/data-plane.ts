@@ -1,15 +1,19 @@
 // One thread's data path: takes accepted connections and carries them, by the snapshot that stands when each begins.
-import type { MeshPeer, OriginalDestination, Stream } from "../base/net.ts";
-import { PolicyLog } from "../observe/policy-log.ts";
-import type { Counter } from "../observe/series.ts";
-import { isVirtual } from "../policy/address-block.ts";
+import type { MeshPeer, OriginalDestination, Stream } from "../base/net/net.ts";
+import { PolicyLog } from "../observe/logs/policy-log.ts";
+import type { Counter } from "../observe/metrics/series.ts";
 import type { Cluster } from "../policy/clusters.ts";
 import { DEFAULT_RETRY } from "../policy/default-route.ts";
+import { isVirtual } from "../policy/match/address-block.ts";
 import { isByGateway } from "../policy/networks.ts";
+import type { ToldName } from "../policy/resolved-hosts.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
-import type { ToldName } from "../policy/told-names.ts";
-import { AppAnswers } from "./app-answers.ts";
-import { poolText } from "./app-cluster.ts";
+import { AppAnswers } from "./connect-check/server.ts";
+import type { Share } from "./connection/caller-shares.ts";
+import { callerOfPeer, callerOfProgram, callerOutside } from "./connection/callers.ts";
+import type { DataPlaneConfig } from "./connection/config.ts";
+import type { DataPlaneDeps } from "./connection/deps.ts";
+import { poolText } from "./context/app-cluster.ts";
 import {
   type Arrival,
   appClusterName,
@@ -19,25 +23,21 @@ import {
   deniedAt,
   destinationOf,
   inboundFor,
-} from "./arrival.ts";
-import { clusterView, originalView } from "./cluster-view.ts";
-import type { Share } from "./connection/caller-shares.ts";
-import { callerOfPeer, callerOfProgram, callerOutside } from "./connection/callers.ts";
-import type { DataPlaneConfig } from "./connection/config.ts";
-import type { DataPlaneDeps } from "./connection/deps.ts";
-import { ContainerCallers } from "./container-callers.ts";
-import { destinedFor, entersDirectly, ownEndpointAt } from "./destined.ts";
-import { type EndUserBook, endUserBook } from "./http/end-users.ts";
-import type { HeadView } from "./http/head-view.ts";
+} from "./context/arrival.ts";
+import { clusterView, originalView } from "./context/cluster-view.ts";
+import { ContainerCallers } from "./context/container-callers.ts";
+import { destinedFor, entersDirectly, ownEndpointAt } from "./context/destination.ts";
+import { type ClientView, ClusterBook, clusterKeyOf, MeshView } from "./context/mesh-view.ts";
+import { wayToProvider } from "./context/provider-calls.ts";
+import type { EndTls, Plane, RefusalReason, Refused } from "./context/proxy-context.ts";
+import { ShareBook } from "./filters/concurrency-limit.ts";
+import { Outside } from "./filters/ext-authz/client.ts";
+import { type EndUserBook, endUserBook } from "./filters/jwt.ts";
+import { RequestCopies } from "./filters/mirror.ts";
 import { HttpContext } from "./http/http-context.ts";
-import { ShareBook } from "./http/turns.ts";
-import { serveInbound } from "./inbound.ts";
-import { type ClientView, ClusterBook, clusterKeyOf, MeshView } from "./mesh-view.ts";
-import { serveOutbound } from "./outbound.ts";
-import { Outside } from "./outside.ts";
-import type { EndTls, Plane, RefusalReason, Refused } from "./plane.ts";
-import { wayToProvider } from "./provider-calls.ts";
-import { RequestCopies } from "./request-copies.ts";
+import type { HeadView } from "./http/request/head-view.ts";
+import { serveInbound } from "./inbound/inbound.ts";
+import { serveOutbound } from "./outbound/outbound.ts";
 import { ALPN_STANDING } from "./upstream/mesh-alpn.ts";
 import { passThroughView } from "./upstream/pass-through.ts";
 import type { UpstreamCluster } from "./upstream/upstream-cluster.ts";

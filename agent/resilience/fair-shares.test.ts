@@ -1,6 +1,6 @@
 // Callers of an app that can answer so many requests at once, in virtual time. Two threads of an agent share the slots.
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../test/support/virtual-clock.ts";
+import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { SeededRandom } from "../base/clock.ts";
 import { SharedSlots } from "../base/slots.ts";
 import { AdaptiveLimit } from "./adaptive-limit.ts";

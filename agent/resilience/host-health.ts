@@ -1,4 +1,4 @@
-// Whether a host takes traffic at all: one shared slot a host, written by the gossip session (control/gossip-session.ts), read by
+// Whether a host takes traffic at all: one shared slot a host, written by the gossip session (agent/control/gossip/gossip-session.ts), read by
 // every balancer of every thread. Gossip only ever lowers it; a connection of ours that succeeds outweighs that.
 //
 //   up --gossip--> down --a success of ours--> vouched --VOUCHED_MS later, unless gossip took it back--> down

@@ -113,7 +113,7 @@ test("threads that meet a new key at once mean the same bucket: its burst is gra
   const [keys, burst, threads] = [5_000, 3, 2];
   const memory = bucketMemory(65_536);
   const arrivals = new SharedArrayBuffer(4);
-  const thread = new URL("../../test/support/keyed-bucket-thread.ts", import.meta.url);
+  const thread = new URL("../../test/support/threads/keyed-bucket-thread.ts", import.meta.url);
   const workers = Array.from({ length: threads }, () => new Worker(thread));
   const granted = workers.map(
     (worker) =>

@@ -2,8 +2,8 @@
 // https://istio.io/latest/docs/reference/config/networking/destination-rule/#LocalityLoadBalancerSetting
 
 import type { Cluster, LocalityPolicy } from "../policy/clusters.ts";
-import type { Labels } from "../policy/labels.ts";
-import { localityHolds, localityOf, withTopology } from "../policy/locality.ts";
+import type { Labels } from "../policy/match/labels.ts";
+import { localityHolds, localityOf, withTopology } from "../policy/match/locality.ts";
 import { sharesByZone } from "./zones.ts";
 
 export interface Group {

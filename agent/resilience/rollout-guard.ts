@@ -1,7 +1,14 @@
 // An agent's own eye on a rollout: it stops sending to a new version that does worse than the old one, before the server can know. Threads
 // share the counts, so they stop together. Only a later step of the rollout lets requests through again.
 import type { Slots } from "../base/slots.ts";
-import { FAILED, GROUP_SIZE, judge, latencyPlace, REFUSED, requestsOf } from "../policy/judge.ts";
+import {
+  FAILED,
+  GROUP_SIZE,
+  judge,
+  latencyPlace,
+  REFUSED,
+  requestsOf,
+} from "../policy/canary-analysis.ts";
 import { COUNTER } from "../policy/rollout-counters.ts";
 import type { Rollout } from "../policy/routing.ts";
 

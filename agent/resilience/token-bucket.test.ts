@@ -66,7 +66,7 @@ test("a thread whose clock was read a little earlier neither refills nor empties
 test("threads that take at once are granted the burst together, and not one more", async () => {
   const memory = new SharedArrayBuffer(8);
   const burst = 5_000;
-  const thread = new URL("../../test/support/bucket-thread.ts", import.meta.url);
+  const thread = new URL("../../test/support/threads/bucket-thread.ts", import.meta.url);
   const workers = [1, 2, 3, 4].map(() => new Worker(thread));
   const granted = workers.map(
     (worker) =>

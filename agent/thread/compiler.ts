@@ -1,7 +1,7 @@
-// The entry of a thread that compiles one version whole. Its owner is control/compiler-threads.ts.
-import { type CompileJob, compileParts, type Outcome } from "../control/version-compiler.ts";
-import { PortBook, SlotBook } from "../policy/compile/books.ts";
+// The entry of a thread that compiles one version whole. Its owner is agent/control/config/compiler-threads.ts.
+import { type CompileJob, compileParts, type Outcome } from "../control/config/version-compiler.ts";
 import { compile } from "../policy/compile/compile.ts";
+import { PortBook, SlotBook } from "../policy/compile/inputs/allocators.ts";
 
 declare const self: {
   onmessage: ((event: { data: CompileJob }) => void) | null;

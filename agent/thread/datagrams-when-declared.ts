@@ -1,11 +1,11 @@
 // worker-datagrams.ts of one data thread, loaded once a snapshot names a UDP port: a start without any does not pay for it.
 import type { Log } from "../base/log.ts";
-import type { Stream } from "../base/net.ts";
-import type { ThreadConfig } from "../control/thread-messages.ts";
-import type { ListenerStore } from "../os/listener-store.ts";
-import type { Loop } from "../os/loop.ts";
-import type { KeptDescriptor } from "../os/notify.ts";
-import { exportsKeys } from "../os/runtime.ts";
+import type { Stream } from "../base/net/net.ts";
+import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
+import type { Loop } from "../os/loop/loop.ts";
+import type { KeptDescriptor } from "../os/process/sd-notify.ts";
+import { exportsKeys } from "../os/sys/runtime.ts";
+import type { ListenerStore } from "../os/tcp/listener-store.ts";
 import type { WorkloadListener } from "../os/thread-listeners.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import type { DataPlane } from "../proxy/data-plane.ts";

@@ -1,14 +1,14 @@
 // A data thread's datagrams, wired. worker.ts loads this when a snapshot first names a UDP port: threads of a mesh without any start without it.
 import type { Log } from "../base/log.ts";
-import type { Stream } from "../base/net.ts";
-import type { ThreadConfig } from "../control/thread-messages.ts";
-import { AppDials } from "../os/app-dials.ts";
-import { OsDatagrams } from "../os/datagram-network.ts";
-import type { ListenerStore } from "../os/listener-store.ts";
-import type { Loop } from "../os/loop.ts";
-import type { KeptDescriptor } from "../os/notify.ts";
+import type { Stream } from "../base/net/net.ts";
+import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
+import type { Loop } from "../os/loop/loop.ts";
+import type { KeptDescriptor } from "../os/process/sd-notify.ts";
+import type { ListenerStore } from "../os/tcp/listener-store.ts";
+import { AppDials } from "../os/tcp/transparent-dial.ts";
 import type { WorkloadListener } from "../os/thread-listeners.ts";
-import { UdpListeners } from "../os/udp-listeners.ts";
+import { OsDatagrams } from "../os/udp/datagram-network.ts";
+import { UdpListeners } from "../os/udp/udp-listeners.ts";
 import type { GatewayDatagrams } from "../policy/gateway-ports.ts";
 import type { DataPlane } from "../proxy/data-plane.ts";
 import { UdpPlane } from "../proxy/udp/udp-plane.ts";

@@ -1,8 +1,8 @@
 // gateways.ts of one data thread, loaded once a snapshot has a gateway's port: hosts that are not at the edge do not pay for it.
 import type { Log } from "../base/log.ts";
-import type { ListenerStore } from "../os/listener-store.ts";
-import type { Loop } from "../os/loop.ts";
-import type { KeptDescriptor } from "../os/notify.ts";
+import type { Loop } from "../os/loop/loop.ts";
+import type { KeptDescriptor } from "../os/process/sd-notify.ts";
+import type { ListenerStore } from "../os/tcp/listener-store.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import type { DataPlane } from "../proxy/data-plane.ts";
 import type { ThreadGateways } from "./gateways.ts";

@@ -1,13 +1,14 @@
 // Listeners of the ports that this agent serves as a gateway, in one data thread.
-import { EdgeTls } from "../os/edge-tls.ts";
-import type { KeptDescriptor } from "../os/notify.ts";
-import type { TcpStream } from "../os/tcp.ts";
-import { TcpListener } from "../os/tcp-listener.ts";
+
+import type { KeptDescriptor } from "../os/process/sd-notify.ts";
+import type { TcpStream } from "../os/tcp/tcp.ts";
+import { TcpListener } from "../os/tcp/tcp-listener.ts";
+import { EdgeTls } from "../os/tls/terminate.ts";
 import type { GatewayPort } from "../policy/gateway-ports.ts";
-import { serveGateway } from "../proxy/gateway.ts";
-import type { GatewayPlace } from "../proxy/gateway-served.ts";
-import type { EndTls } from "../proxy/plane.ts";
-import { EdgeListeners } from "./edge-listeners.ts";
+import type { GatewayPlace } from "../proxy/context/gateway-listener.ts";
+import type { EndTls } from "../proxy/context/proxy-context.ts";
+import { serveGateway } from "../proxy/gateway/gateway.ts";
+import { EdgeListeners } from "./gateway-listeners.ts";
 import type { GatewaysDeps } from "./gateways-when-declared.ts";
 
 export class ThreadGateways {

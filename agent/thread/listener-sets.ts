@@ -2,13 +2,13 @@
 // gives its set to the first one, and a thread that is started again gets it back. So no socket closes while the agent runs: the kernel
 // would reset the connections that wait in it. worker.ts wires it.
 import type { Log } from "../base/log.ts";
-import { CannotListen } from "../os/cannot-listen.ts";
-import { ListenerStore } from "../os/listener-store.ts";
-import type { Loop } from "../os/loop.ts";
-import type { MeshKeys } from "../os/mesh-tls.ts";
-import type { KeptDescriptor } from "../os/notify.ts";
-import type { TcpStream } from "../os/tcp.ts";
+import { CannotListen } from "../os/loop/listen-error.ts";
+import type { Loop } from "../os/loop/loop.ts";
+import type { KeptDescriptor } from "../os/process/sd-notify.ts";
+import { ListenerStore } from "../os/tcp/listener-store.ts";
+import type { TcpStream } from "../os/tcp/tcp.ts";
 import type { ThreadListeners, WorkloadListener } from "../os/thread-listeners.ts";
+import type { MeshKeys } from "../os/tls/mesh-tls.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import type { GatewaysWhenDeclared } from "./gateways-when-declared.ts";
 

@@ -1,11 +1,11 @@
 // worker-lookups.ts of the one data thread that looks up names of endpoints, loaded when the first is used: a start without any does not pay
 // for it.
-import type { Network } from "../base/net.ts";
-import type { ThreadConfig } from "../control/thread-messages.ts";
-import type { SeriesTable } from "../observe/series.ts";
-import type { Loop } from "../os/loop.ts";
-import type { NameNews } from "../policy/told-names.ts";
-import type { NameWatch } from "../proxy/names/name-watch.ts";
+import type { Network } from "../base/net/net.ts";
+import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
+import type { SeriesTable } from "../observe/metrics/series.ts";
+import type { Loop } from "../os/loop/loop.ts";
+import type { NameNews } from "../policy/resolved-hosts.ts";
+import type { NameWatch } from "../proxy/dns/refresher.ts";
 
 export interface LookupsDeps {
   readonly metrics: SeriesTable;

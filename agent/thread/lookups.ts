@@ -1,13 +1,13 @@
 // Looking up names of endpoints, wired: see lookups-when-used.ts.
 import { SeededRandom } from "../base/clock.ts";
-import type { Network } from "../base/net.ts";
-import type { ThreadConfig } from "../control/thread-messages.ts";
-import type { Loop } from "../os/loop.ts";
-import { isLocalAddress } from "../os/route.ts";
-import { lookUp } from "../proxy/names/lookup.ts";
-import { NameWatch } from "../proxy/names/name-watch.ts";
+import type { Network } from "../base/net/net.ts";
+import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
+import type { Loop } from "../os/loop/loop.ts";
+import { isLocalAddress } from "../os/netlink/route.ts";
+import { lookUp } from "../proxy/dns/lookup.ts";
+import { NameWatch } from "../proxy/dns/refresher.ts";
+import { forwardersOf, randomId } from "./dns.ts";
 import type { LookupsDeps } from "./lookups-when-used.ts";
-import { forwardersOf, randomId } from "./names.ts";
 
 export function startLookups(
   loop: Loop,

@@ -1,9 +1,9 @@
 // Loads a data thread's OTLP exporter and tracer when a snapshot first asks for them. Until then they cost neither code nor timers.
-import type { ToThread } from "../control/thread-messages.ts";
-import type { OpenLogExport } from "../observe/access-outputs.ts";
-import type { Loop } from "../os/loop.ts";
+import type { ToThread } from "../control/supervisor/thread-messages.ts";
+import type { OpenLogExport } from "../observe/logs/access-outputs.ts";
+import type { Loop } from "../os/loop/loop.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
-import type { Plane } from "../proxy/plane.ts";
+import type { Plane } from "../proxy/context/proxy-context.ts";
 import type { OtlpExporter } from "../proxy/telemetry/otlp-exporter.ts";
 
 export class TelemetryWhenDeclared {
@@ -39,7 +39,7 @@ export class TelemetryWhenDeclared {
 
   async #startTracer(): Promise<void> {
     const { Tracer } = await this.#loop.waitFor(import("../proxy/telemetry/tracer.ts"));
-    const { SystemRandom } = await this.#loop.waitFor(import("../os/system-random.ts"));
+    const { SystemRandom } = await this.#loop.waitFor(import("../os/sys/system-random.ts"));
     const { OutsideTraces } = await this.#loop.waitFor(
       import("../proxy/telemetry/outside-traces.ts"),
     );

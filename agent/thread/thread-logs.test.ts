@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../test/support/virtual-clock.ts";
-import type { FromThread } from "../control/thread-messages.ts";
-import type { Loop } from "../os/loop.ts";
+import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
+import type { FromThread } from "../control/supervisor/thread-messages.ts";
+import type { Loop } from "../os/loop/loop.ts";
 import { ThreadLogs } from "./thread-logs.ts";
 
 test("after a burst of 100, a thread writes a debug message 20 times a second and counts the rest", () => {

@@ -1,13 +1,13 @@
 // A data thread's logs. The main thread writes them. The code of formats, filters and watches is loaded when one is needed.
-import type { Watch } from "../api/watches.ts";
-import { Budgets } from "../base/budgets.ts";
+import type { Watch } from "../api/session/watches.ts";
 import type { Clock } from "../base/clock.ts";
+import { Budgets } from "../base/keyed-rate-limiter.ts";
 import type { Log, LogFields, LogLevel } from "../base/log.ts";
-import type { FromThread } from "../control/thread-messages.ts";
-import { ACCESS_LOG_DEFAULTS, AccessLog, type AccessLogMode } from "../observe/access-log.ts";
-import type { AccessOutputs, OpenLogExport } from "../observe/access-outputs.ts";
-import { FlightRecorder } from "../observe/flight-recorder.ts";
-import type { Loop } from "../os/loop.ts";
+import type { FromThread } from "../control/supervisor/thread-messages.ts";
+import { ACCESS_LOG_DEFAULTS, AccessLog, type AccessLogMode } from "../observe/logs/access-log.ts";
+import type { AccessOutputs, OpenLogExport } from "../observe/logs/access-outputs.ts";
+import { FlightRecorder } from "../observe/logs/flight-recorder.ts";
+import type { Loop } from "../os/loop/loop.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 
 interface ThreadLogsDeps {
@@ -78,7 +78,7 @@ export class ThreadLogs {
     }
     const { loop, tell, fail } = this.#deps;
     this.#loading ??= loop
-      .waitFor(import("../observe/access-outputs.ts"))
+      .waitFor(import("../observe/logs/access-outputs.ts"))
       .then(({ AccessOutputs }) => {
         this.#outputs = new AccessOutputs({
           ...{ accessLog: this.access, clock: loop, timers: loop.wheel },

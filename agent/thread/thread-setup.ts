@@ -1,19 +1,19 @@
 // The memory that an agent's data threads share, and what each is told when it starts. agent.ts wires it.
-import { MESH_PORT } from "../api/mesh-wire.ts";
+import { MESH_PORT } from "../api/session/mesh-wire.ts";
 import type { Random } from "../base/clock.ts";
 import { SharedSlots } from "../base/slots.ts";
+import type { HostNames } from "../control/host/resolver-watcher.ts";
+import { GIVEN_CHALLENGES, GIVEN_CREDENTIALS } from "../control/identity/gateway-secrets.ts";
 import {
   type AgentOptions,
   CONTAINER_PORT,
   DNS_PORT,
   HOST_LISTENER_PORT,
   INBOUND_PORT,
-} from "../control/agent-options.ts";
-import { GIVEN_CHALLENGES, GIVEN_CREDENTIALS } from "../control/given-credentials.ts";
-import type { HostNames } from "../control/host-names.ts";
-import type { ThreadConfig, ThreadNamesConfig } from "../control/thread-messages.ts";
-import { keptFor } from "../os/listener-names.ts";
-import type { KeptDescriptor } from "../os/notify.ts";
+} from "../control/state/options.ts";
+import type { ThreadConfig, ThreadNamesConfig } from "../control/supervisor/thread-messages.ts";
+import type { KeptDescriptor } from "../os/process/sd-notify.ts";
+import { keptFor } from "../os/tcp/listener-names.ts";
 import { SLOTS_PER_CALLER } from "../proxy/connection/caller-shares.ts";
 import { bucketMemory } from "../resilience/keyed-buckets.ts";
 
@@ -56,7 +56,7 @@ export class ThreadSetup {
     this.#random = random;
   }
 
-  /** `grows`: the first thread serves alone at first, for the others too (control/thread-growth.ts). */
+  /** `grows`: the first thread serves alone at first, for the others too (agent/control/supervisor/autoscaler.ts). */
   configOf(index: number, facts: ThreadFacts, grows: boolean): ThreadConfig {
     const isOwn = !grows || index === 0;
     const { listensIpv6, names, notifySocket, kept } = facts;

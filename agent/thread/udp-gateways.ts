@@ -1,12 +1,13 @@
 // UDP ports that this agent serves as a gateway, in one data thread. Clients keep their thread: the kernel spreads datagrams by both ends.
-import type { AskedDatagram } from "../base/datagrams.ts";
+
 import type { Log } from "../base/log.ts";
-import type { ListenerStore } from "../os/listener-store.ts";
-import type { Loop } from "../os/loop.ts";
-import type { KeptDescriptor } from "../os/notify.ts";
-import { openUdp, UdpListener } from "../os/udp-listener.ts";
+import type { AskedDatagram } from "../base/net/datagrams.ts";
+import type { Loop } from "../os/loop/loop.ts";
+import type { KeptDescriptor } from "../os/process/sd-notify.ts";
+import type { ListenerStore } from "../os/tcp/listener-store.ts";
+import { openUdp, UdpListener } from "../os/udp/udp-listener.ts";
 import type { GatewayDatagrams } from "../policy/gateway-ports.ts";
-import { EdgeListeners } from "./edge-listeners.ts";
+import { EdgeListeners } from "./gateway-listeners.ts";
 
 export interface UdpGatewaysDeps {
   readonly loop: Loop;

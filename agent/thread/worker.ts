@@ -1,4 +1,6 @@
 // A data thread: its own loop, arena, listeners and TLS contexts. It wires and decides nothing.
+
+import type { PublicKey } from "../api/security/jwks.ts";
 import {
   MESH_ALPN_DATAGRAMS,
   MESH_ALPN_HBONE,
@@ -9,60 +11,59 @@ import {
   MESH_ALPN_STREAMS,
   MESH_ALPN_STREAMS_LINKED,
   MESH_ALPNS,
-} from "../api/mesh-wire.ts";
-import type { PublicKey } from "../api/token-keys.ts";
+} from "../api/session/mesh-wire.ts";
 import { SeededRandom } from "../base/clock.ts";
-import type { Stream } from "../base/net.ts";
+import type { Stream } from "../base/net/net.ts";
 import { FIRST_RULES_SLOT, SharedSlots } from "../base/slots.ts";
 import type {
   FromThread,
   ThreadConfig,
   ThreadFault,
   ToThread,
-} from "../control/thread-messages.ts";
-import { DecisionBook, type DecisionBookConfig } from "../observe/decision-book.ts";
-import { SERIES_TABLE_DEFAULTS, SeriesTable } from "../observe/series.ts";
-import { AppDials } from "../os/app-dials.ts";
-import { CannotListen } from "../os/cannot-listen.ts";
-import { readChallenge } from "../os/challenge-files.ts";
-import { belongings } from "../os/ffi.ts";
-import { HostChanges } from "../os/host-changes.ts";
-import { keptBy, keptConnections, threadOf } from "../os/listener-names.ts";
-import { ListenerStore } from "../os/listener-store.ts";
-import { Loop } from "../os/loop.ts";
-import { collectShortLived, collectWhenWorthIt, collectWhileBusy } from "../os/memory.ts";
-import { MeshTls } from "../os/mesh-tls.ts";
+} from "../control/supervisor/thread-messages.ts";
+import { DecisionBook, type DecisionBookConfig } from "../observe/logs/denial-log.ts";
+import { SERIES_TABLE_DEFAULTS, SeriesTable } from "../observe/metrics/series.ts";
+import { HostChanges } from "../os/host/host-changes.ts";
+import { CannotListen } from "../os/loop/listen-error.ts";
+import { Loop } from "../os/loop/loop.ts";
+import { isLocalAddress } from "../os/netlink/route.ts";
+import { ownerOf } from "../os/netlink/socket-owner.ts";
 import { OsNetwork } from "../os/network.ts";
-import { isLocalAddress } from "../os/route.ts";
-import { exportsKeys } from "../os/runtime.ts";
-import { ownerOf } from "../os/socket-owner.ts";
+import { belongings } from "../os/sys/ffi.ts";
+import { collectShortLived, collectWhenWorthIt, collectWhileBusy } from "../os/sys/memory.ts";
+import { exportsKeys } from "../os/sys/runtime.ts";
+import { ownThreadId } from "../os/sys/thread-time.ts";
+import { webSocketKeys } from "../os/sys/websocket-keys.ts";
+import { keptBy, keptConnections, threadOf } from "../os/tcp/listener-names.ts";
+import { ListenerStore } from "../os/tcp/listener-store.ts";
+import { AppDials } from "../os/tcp/transparent-dial.ts";
 import { type Acceptors, ThreadListeners, threadCalls } from "../os/thread-listeners.ts";
-import { ownThreadId } from "../os/thread-time.ts";
-import { webSocketKeys } from "../os/websocket-keys.ts";
+import { readChallenge } from "../os/tls/challenge-files.ts";
+import { MeshTls } from "../os/tls/mesh-tls.ts";
+import { SnapshotAssembly, type SnapshotPiece } from "../policy/lookup/snapshot-chunks.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
-import { SnapshotAssembly, type SnapshotPiece } from "../policy/snapshot-pieces.ts";
-import { FarDials } from "../protocol/far/far-dials.ts";
-import { AppConnections } from "../protocol/http2/app-connections.ts";
-import { sharedByThread } from "../protocol/http2/shared-by-thread.ts";
-import { TunnelDials } from "../protocol/http2/tunnel-dials.ts";
-import { OpaqueStreams } from "../protocol/opaque/opaque-streams.ts";
-import { MeshStreams } from "../protocol/streams/mesh-streams.ts";
+import { AppConnections } from "../protocol/http2/pools/app-connections.ts";
+import { TunnelDials } from "../protocol/http2/pools/hbone-dialer.ts";
+import { sharedByThread } from "../protocol/http2/thread-state.ts";
+import { FarDials } from "../protocol/mesh/cross-network-dialer.ts";
+import { MeshStreams } from "../protocol/mesh/mux/pool.ts";
+import { OpaqueStreams } from "../protocol/mesh/tcp/opaque-streams.ts";
 import { DATA_PLANE_DEFAULTS } from "../proxy/connection/config.ts";
 import { DataPlane } from "../proxy/data-plane.ts";
-import { namesOf } from "../proxy/names/names.ts";
-import type { RelayMover } from "../proxy/relay-mover.ts";
+import { namesOf } from "../proxy/dns/server.ts";
+import type { RelayMover } from "../proxy/handover/relay-mover.ts";
 import { KeyedBuckets } from "../resilience/keyed-buckets.ts";
+import type { ThreadHeldCalls } from "./connect-check.ts";
 import { DatagramsWhenDeclared } from "./datagrams-when-declared.ts";
+import { startNames, type ThreadNames } from "./dns.ts";
 import { GatewaysWhenDeclared } from "./gateways-when-declared.ts";
-import type { ThreadHeldCalls } from "./held-calls.ts";
+import { ThreadUpkeep } from "./heartbeats.ts";
 import { ListenerSets } from "./listener-sets.ts";
 import { LookupsWhenUsed } from "./lookups-when-used.ts";
-import { Moving } from "./moving.ts";
-import { startNames, type ThreadNames } from "./names.ts";
-import { Sharing } from "./sharing.ts";
+import { Sharing } from "./rebalance.ts";
+import { Moving } from "./relay-handover.ts";
 import { TelemetryWhenDeclared } from "./telemetry-when-declared.ts";
 import { ThreadLogs } from "./thread-logs.ts";
-import { ThreadUpkeep } from "./upkeep.ts";
 
 declare const self: {
   onmessage: ((event: { data: ToThread }) => void) | null;
@@ -427,7 +428,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
 async function acceptHbone(plane: DataPlane, stream: Stream): Promise<void> {
   stream.pause();
   try {
-    const { serveHbone } = await import("../proxy/hbone.ts");
+    const { serveHbone } = await import("../proxy/inbound/hbone.ts");
     if (!stream.isOpen) return;
     plane.acceptTunnels(stream, (peer) => serveHbone(plane, stream, peer));
     stream.resume();
@@ -453,7 +454,7 @@ function holdCalls(
   let begun: Promise<ThreadHeldCalls> | undefined;
   return {
     begin(): void {
-      begun ??= loop.waitFor(import("./held-calls.ts")).then(({ startHeldCalls }) =>
+      begun ??= loop.waitFor(import("./connect-check.ts")).then(({ startHeldCalls }) =>
         startHeldCalls(loop, plane, containerPort, {
           onSent: (container) => tell({ type: "forgotten", container }),
           ask: (turn, call) => tell({ type: "whose_call", turn, call }),

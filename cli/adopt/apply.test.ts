@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
-import { meshctl } from "../../test/support/cli-terminal.ts";
-import type { ServerClient } from "../server-client.ts";
-import type { Terminal } from "../terminal.ts";
+import { meshctl } from "../../test/support/base/cli-terminal.ts";
+import type { Terminal } from "../base/terminal.ts";
+import type { ServerClient } from "../client/server-client.ts";
 import { applySteps } from "./apply.ts";
 
 const yaml = `

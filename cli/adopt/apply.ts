@@ -1,20 +1,20 @@
 // `meshctl adopt --apply`, `--confirm` and `--undo`. This process only starts steps and shows their outcome: hosts and the server keep or undo
 // each step without it.
 import { createInterface } from "node:readline/promises";
+import { readResources } from "../../agent/api/read-yaml.ts";
+import { titleOf } from "../../agent/api/resource.ts";
 import {
   isPendingPhase,
   type StepRequest,
   type StepView,
   stepTitle,
-} from "../../agent/api/adoption.ts";
-import { readResources } from "../../agent/api/read-yaml.ts";
-import { titleOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/session.ts";
+} from "../../agent/api/session/adoption.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
 import { SharedAccounts } from "../../agent/policy/adopt/shared-accounts.ts";
-import { CommandFailure, usage } from "../failure.ts";
-import { readValidFiles, tellProblems } from "../resource-files.ts";
-import type { ServerClient } from "../server-client.ts";
-import type { Terminal } from "../terminal.ts";
+import { CommandFailure, usage } from "../base/failure.ts";
+import type { Terminal } from "../base/terminal.ts";
+import type { ServerClient } from "../client/server-client.ts";
+import { readValidFiles, tellProblems } from "../commands/resource-files.ts";
 import { editedSince } from "./content.ts";
 import { planSteps, type Timing } from "./plan.ts";
 

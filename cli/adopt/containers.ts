@@ -1,7 +1,7 @@
 // Containers during a watch. The kernel counts by address, and Docker or podman give the names.
-import type { Listener, Observation } from "../../agent/api/observation.ts";
-import type { ContainersLine } from "../../agent/base/containers-line.ts";
-import type { Counted, Tallied } from "./tally.ts";
+import type { Listener, Observation } from "../../agent/api/operator/observation.ts";
+import type { ContainersLine } from "../../agent/base/net/containers-line.ts";
+import type { Counted, Tallied } from "./counters.ts";
 
 export class Containers {
   readonly #watch: (address: string) => void;

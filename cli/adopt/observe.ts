@@ -1,14 +1,18 @@
-// Watches this host, and changes nothing: who listens (proc(5)), and who calls whom (tally.ts).
+// Watches this host, and changes nothing: who listens (proc(5)), and who calls whom (counters.ts).
 import { networkInterfaces } from "node:os";
-import { LISTENERS_MAX, type Listener, type Observation } from "../../agent/api/observation.ts";
+import {
+  LISTENERS_MAX,
+  type Listener,
+  type Observation,
+} from "../../agent/api/operator/observation.ts";
 import { type Process, readProcesses } from "../check/reading/processes.ts";
 import { type Listening, readListening } from "../check/reading/sockets.ts";
-import { readText } from "../check/reading/text.ts";
+import { readText } from "../host/text.ts";
 import { run } from "../service/system.ts";
 import type { Containers } from "./containers.ts";
-import { readStanding, withStanding } from "./standing.ts";
-import type { Counted, Tallied, Tally } from "./tally.ts";
-import { EPHEMERAL_FIRST } from "./tally-rules.ts";
+import { EPHEMERAL_FIRST } from "./counter-rules.ts";
+import type { Counted, Tallied, Tally } from "./counters.ts";
+import { readStanding, withStanding } from "./established.ts";
 
 /** A look takes some 10 ms on a host with 300 processes; where it takes longer, there are fewer. */
 const LOOK_EVERY_MS = 5_000;

@@ -1,8 +1,7 @@
 // Cuts a proposal into steps that each change one host. Pure. The steps lead from what the mesh has to exactly the file, so a second run resumes.
 // Callers get their identities first, because the policies admit them by name. Then each Workload's first host takes it service by service. Its other
 // hosts follow one at a time, each with all services, because the hosts of one Workload share its list of services.
-import type { StepChecks, StepRequest } from "../../agent/api/adoption.ts";
-import { hostLabel } from "../../agent/api/mesh-wire.ts";
+
 import {
   canonicalJson,
   readWorkload,
@@ -10,8 +9,10 @@ import {
   refOf,
   titleOf,
 } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/session.ts";
-import { CommandFailure } from "../failure.ts";
+import type { StepChecks, StepRequest } from "../../agent/api/session/adoption.ts";
+import { hostLabel } from "../../agent/api/session/mesh-wire.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import { CommandFailure } from "../base/failure.ts";
 import { hasSameContent, isWithin, isWorkload, servicesOf, within } from "./content.ts";
 import {
   accountOf,

@@ -1,17 +1,18 @@
 // How one step is checked: which callers probe which port, and in which protocol. All of it is read from the resources, so edits of a proposal count.
+
+import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
+import { readAuthorizationPolicy, readWorkload } from "../../agent/api/resource.ts";
+import { saysTls, saysUdp } from "../../agent/api/schema/port-protocol.ts";
+import type { AuthorizationPolicySpec } from "../../agent/api/security/security.ts";
 import {
   PROBES_MAX,
   type ProbeKind,
   ROUTES_MAX,
   type StepChecks,
   type StepProbe,
-} from "../../agent/api/adoption.ts";
-import { saysTls, saysUdp } from "../../agent/api/port-protocol.ts";
-import { readAuthorizationPolicy, readWorkload } from "../../agent/api/resource.ts";
-import type { AuthorizationPolicySpec } from "../../agent/api/security.ts";
-import type { ResourceDocument } from "../../agent/api/session.ts";
-import type { WorkloadSpec } from "../../agent/api/workload.ts";
-import { isLoopback } from "../../agent/base/ip-text.ts";
+} from "../../agent/api/session/adoption.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import { isLoopback } from "../../agent/base/net/ip-text.ts";
 
 /** Each host that probes costs the mesh two more versions. */
 const OTHER_HOSTS_MAX = 3;

@@ -1,9 +1,9 @@
 // Sends an observation to the config servers, with the host's own certificate. The dashboard and `meshctl adopt` read the proposal from there.
-import { OBSERVATION_PATH, type Observation } from "../../agent/api/observation.ts";
-import type { ApiError } from "../../agent/api/session.ts";
-import { readHostFiles } from "../check/reading/state.ts";
-import { exchange } from "../exchange.ts";
-import { dialServer, parseServerUrl } from "../server-connection.ts";
+import { OBSERVATION_PATH, type Observation } from "../../agent/api/operator/observation.ts";
+import type { ApiError } from "../../agent/api/session/session.ts";
+import { exchange } from "../client/exchange.ts";
+import { dialServer, parseServerUrl } from "../client/server-connection.ts";
+import { readHostFiles } from "../host/state.ts";
 
 const ANSWER_MS = 10_000;
 /** A port with this many callers is proposed as open, so further ones change nothing. */

@@ -1,15 +1,15 @@
 // `meshctl adopt --observe`: wires the watch to the kernel, the container runtimes, a file and the server.
 import { renameSync, writeFileSync } from "node:fs";
 import { hostname } from "node:os";
-import { isHostName, type Observation } from "../../agent/api/observation.ts";
-import { AdminClient } from "../admin-client.ts";
-import { readHostFiles } from "../check/reading/state.ts";
-import { CommandFailure, usage } from "../failure.ts";
+import { isHostName, type Observation } from "../../agent/api/operator/observation.ts";
+import { CommandFailure, usage } from "../base/failure.ts";
+import { AdminClient } from "../client/admin-client.ts";
+import type { Surroundings } from "../client/command-context.ts";
+import { readHostFiles } from "../host/state.ts";
 import { isRoot } from "../service/system.ts";
-import type { Surroundings } from "../surroundings.ts";
 import { Containers } from "./containers.ts";
+import { Tally } from "./counters.ts";
 import { observe } from "./observe.ts";
-import { Tally } from "./tally.ts";
 import { upload } from "./upload.ts";
 
 const UPLOAD_EVERY_MS = 60_000;

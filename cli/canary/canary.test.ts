@@ -8,10 +8,10 @@ import {
   NOT_CONNECTED,
   type TrafficRow,
   type UpgradeOrder,
-} from "../../agent/api/upgrades.ts";
-import { meshctl } from "../../test/support/cli-terminal.ts";
-import { ReportingMesh } from "../../test/support/reporting-mesh.ts";
-import { Refusal } from "../server-client.ts";
+} from "../../agent/api/session/upgrades.ts";
+import { meshctl } from "../../test/support/base/cli-terminal.ts";
+import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
+import { Refusal } from "../client/server-client.ts";
 import { type CanaryPlan, runCanary } from "./canary.ts";
 import { severalServers } from "./several-servers.ts";
 import { findRises } from "./verdict.ts";

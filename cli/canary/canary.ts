@@ -3,9 +3,9 @@ import {
   type HostUpgrade,
   NOT_CONNECTED,
   TRAFFIC_WINDOW_SECONDS_MAX,
-} from "../../agent/api/upgrades.ts";
-import { CommandFailure, usage } from "../failure.ts";
-import { clean, shortDuration } from "../output.ts";
+} from "../../agent/api/session/upgrades.ts";
+import { CommandFailure, usage } from "../base/failure.ts";
+import { clean, shortDuration } from "../output/output.ts";
 import { type CanaryDeps, type TrialLimits, WaveTrial } from "./wave-trial.ts";
 import { type Candidate, planWaves, type WaveLimits } from "./waves.ts";
 

@@ -4,9 +4,9 @@ import {
   type HostUpgrade,
   NOT_CONNECTED,
   type UpgradesRequest,
-} from "../../agent/api/upgrades.ts";
-import { CommandFailure, usage } from "../failure.ts";
-import { Refusal } from "../server-client.ts";
+} from "../../agent/api/session/upgrades.ts";
+import { CommandFailure, usage } from "../base/failure.ts";
+import { Refusal } from "../client/server-client.ts";
 import type { CanaryDeps } from "./wave-trial.ts";
 
 type Client = CanaryDeps["client"];

@@ -1,7 +1,7 @@
 // Decides whether errors rose on the hosts of a wave. Pure.
 // The reference is the higher of two error rates: the same host's before the upgrade, and the other hosts' at the same time.
 // So neither a host that always had errors nor an app that fails everywhere counts against the new build.
-import type { HostTraffic, TrafficRow } from "../../agent/api/upgrades.ts";
+import type { HostTraffic, TrafficRow } from "../../agent/api/session/upgrades.ts";
 
 export interface Comparison {
   readonly wave: readonly { readonly host: string; readonly services: readonly string[] }[];

@@ -5,11 +5,11 @@ import {
   type HostUpgrade,
   TRAFFIC_WINDOW_SECONDS_MAX,
   type UpgradeOrder,
-} from "../../agent/api/upgrades.ts";
-import { CommandFailure } from "../failure.ts";
-import { clean, shortDuration } from "../output.ts";
-import { Refusal, type ServerClient } from "../server-client.ts";
-import type { Terminal } from "../terminal.ts";
+} from "../../agent/api/session/upgrades.ts";
+import { CommandFailure } from "../base/failure.ts";
+import type { Terminal } from "../base/terminal.ts";
+import { Refusal, type ServerClient } from "../client/server-client.ts";
+import { clean, shortDuration } from "../output/output.ts";
 import { callsOfWave, findRises } from "./verdict.ts";
 import type { Candidate } from "./waves.ts";
 

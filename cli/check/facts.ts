@@ -1,13 +1,14 @@
 // All that the checks go by, read at one time (read-facts.ts). What could not be looked at says why; a check tells that instead
 // of passing it over.
-import type { AgentCertificate, AgentStatus } from "../../agent/api/admin.ts";
-import type { MembersAnswer } from "../../agent/api/gossip.ts";
-import type { JoinToken } from "../../agent/api/session.ts";
+import type { AgentCertificate, AgentStatus } from "../../agent/api/session/admin.ts";
+import type { MembersAnswer } from "../../agent/api/session/gossip.ts";
+import type { JoinToken } from "../../agent/api/session/session.ts";
 import type { Result } from "../../agent/base/result.ts";
 import type { Snapshot } from "../../agent/policy/snapshot.ts";
-import type { AgentOptions } from "../agent-options.ts";
-import type { KernelGap, RedirectOutcome, RedirectTrial } from "../programs.ts";
-import type { Unseen } from "./finding.ts";
+import type { Unseen } from "../host/finding.ts";
+import type { HostFiles } from "../host/state.ts";
+import type { AgentOptions } from "../options/agent-options.ts";
+import type { KernelGap, RedirectOutcome, RedirectTrial } from "../options/programs.ts";
 import type { CallerFacts } from "./reading/callers.ts";
 import type { Firewall } from "./reading/firewall.ts";
 import type { GatewayFacts } from "./reading/gateways.ts";
@@ -16,7 +17,6 @@ import type { NamesFacts } from "./reading/names.ts";
 import type { Process } from "./reading/processes.ts";
 import type { ServerFacts } from "./reading/server.ts";
 import type { Listening } from "./reading/sockets.ts";
-import type { HostFiles } from "./reading/state.ts";
 import type { Unit } from "./reading/units.ts";
 
 export type Seen<T> = Result<T, Unseen>;

@@ -3,8 +3,8 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { createServer, type Server, type Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { meshctl } from "../../test/support/cli-terminal.ts";
-import type { Finding } from "./finding.ts";
+import { meshctl } from "../../test/support/base/cli-terminal.ts";
+import type { Finding } from "../host/finding.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-facts-"));
 const path = `${directory}/admin.sock`;

@@ -1,20 +1,21 @@
 // Reads all facts of a check, side by side and each with a deadline: what is slow is told as not looked at, and nothing waits for it.
 import { existsSync } from "node:fs";
 import { join } from "node:path";
-import { parseJoinToken } from "../../agent/api/join-token.ts";
-import type { JoinToken } from "../../agent/api/session.ts";
+import { parseJoinToken } from "../../agent/api/session/join-token.ts";
+import type { JoinToken } from "../../agent/api/session/session.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import type { Snapshot } from "../../agent/policy/snapshot.ts";
-import { AdminClient } from "../admin-client.ts";
-import { type AgentOptions, parseAgentOptions } from "../agent-options.ts";
-import { CommandFailure, usage } from "../failure.ts";
-import type { RedirectOutcome } from "../programs.ts";
+import { CommandFailure, usage } from "../base/failure.ts";
+import { VERSION } from "../base/version.ts";
+import { AdminClient } from "../client/admin-client.ts";
+import type { Surroundings } from "../client/command-context.ts";
+import type { Unseen } from "../host/finding.ts";
+import { AS_ROOT } from "../host/finding.ts";
+import { type HostFiles, readHostFiles } from "../host/state.ts";
+import { type AgentOptions, parseAgentOptions } from "../options/agent-options.ts";
+import type { RedirectOutcome } from "../options/programs.ts";
 import { asksResolved, isRoot } from "../service/system.ts";
-import type { Surroundings } from "../surroundings.ts";
-import { VERSION } from "../version.ts";
 import type { AgentFacts, Facts, Seen } from "./facts.ts";
-import type { Unseen } from "./finding.ts";
-import { AS_ROOT } from "./finding.ts";
 import { readCallers } from "./reading/callers.ts";
 import { readFirewall } from "./reading/firewall.ts";
 import { readGateways } from "./reading/gateways.ts";
@@ -30,7 +31,6 @@ import {
 import { openFilesMaxOf, type Process, readProcesses } from "./reading/processes.ts";
 import { readServer, type ServerFacts } from "./reading/server.ts";
 import { listenersAt, readListening } from "./reading/sockets.ts";
-import { type HostFiles, readHostFiles } from "./reading/state.ts";
 import { readUnits } from "./reading/units.ts";
 
 /** Each look; the agent's words come first, the rest side by side, so that all is done within 3 s. */
@@ -232,7 +232,7 @@ async function readServers(
     // Without a root no server can be proven. The fault is on this host, and the group trust reports it.
     return rootsPem === "" ? [] : Promise.all(servers.map((url) => ask(url, rootsPem, own)));
   }
-  const { fetchRoot, parseServerUrl } = await import("../server-connection.ts");
+  const { fetchRoot, parseServerUrl } = await import("../client/server-connection.ts");
   const { servers, caSha256 } = token;
   const prove = async (url: string): Promise<ServerFacts> => {
     try {

@@ -1,6 +1,7 @@
 // Findings as people read them: by group, what to do under each, and a line of counts.
-import { colours } from "../output.ts";
-import { countsOf, type Finding, GROUPS, type Level } from "./finding.ts";
+
+import { countsOf, type Finding, GROUPS, type Level } from "../host/finding.ts";
+import { colours } from "../output/output.ts";
 
 const WORDS: Readonly<Record<Level, string>> = { ok: "ok", warning: "warning", error: "ERROR" };
 

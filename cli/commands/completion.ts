@@ -1,8 +1,8 @@
 import type { Command } from "commander";
-import { usage } from "../failure.ts";
-import { KIND_WORDS } from "../kinds.ts";
-import { FORMATS } from "../output.ts";
-import { type AddCommand, examples } from "../surroundings.ts";
+import { usage } from "../base/failure.ts";
+import { type AddCommand, examples } from "../client/command-context.ts";
+import { FORMATS } from "../output/output.ts";
+import { KIND_WORDS } from "./kinds.ts";
 
 export const addCompletion: AddCommand = (program, { terminal }) => {
   const command = program

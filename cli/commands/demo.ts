@@ -1,4 +1,4 @@
-import type { AddCommand } from "../surroundings.ts";
+import type { AddCommand } from "../client/command-context.ts";
 
 /** The demo has options of its own and is loaded only when it is asked for. */
 export const addDemo: AddCommand = (program, { setExitCode }) => {

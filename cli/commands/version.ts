@@ -1,6 +1,11 @@
-import { print } from "../output.ts";
-import { type AddCommand, examples, type OutputOptions, withOutput } from "../surroundings.ts";
-import { COMMIT, VERSION } from "../version.ts";
+import { COMMIT, VERSION } from "../base/version.ts";
+import {
+  type AddCommand,
+  examples,
+  type OutputOptions,
+  withOutput,
+} from "../client/command-context.ts";
+import { print } from "../output/output.ts";
 
 export const addVersion: AddCommand = (program, { terminal }) => {
   const command = program

@@ -1,7 +1,7 @@
 // The CLI context of the demo stands in the operator's own file while the demo runs, so that printed commands work as pasted. Afterwards
 // the file is as it was: whoever has a real mesh finds his own context current again.
-import { type Contexts, contextsFile, readContexts, writeContexts } from "../contexts.ts";
-import { CONTEXT } from "./operator.ts";
+import { type Contexts, contextsFile, readContexts, writeContexts } from "../client/contexts.ts";
+import { CONTEXT } from "./lab/operator.ts";
 
 /** Returns what undoes it. To be called before the demo logs in. */
 export function rememberContexts(): () => void {

@@ -1,15 +1,15 @@
 // One run of the demo on this machine: whether it may start, and that it ends with nothing left, however it ends.
 import { needsConsul, runChecks } from "./checks/run-checks.ts";
 import type { Effort } from "./checks/step.ts";
-import { findConsul, NO_CONSUL } from "./consul.ts";
 import { rememberContexts } from "./context.ts";
-import { Demo, type MakeDemo } from "./demo.ts";
-import { findDeno } from "./deno.ts";
-import { meshctlCommand } from "./executable.ts";
-import { RUN_DIRECTORY } from "./layout.ts";
-import { Progress } from "./progress.ts";
-import { addSystemPaths, missingRequirements } from "./requirements.ts";
-import { runningDemo } from "./run-directory.ts";
+import { findConsul, NO_CONSUL } from "./lab/consul.ts";
+import { Demo, type MakeDemo } from "./lab/demo.ts";
+import { findDeno } from "./lab/deno.ts";
+import { meshctlCommand } from "./lab/executable.ts";
+import { Progress } from "./lab/progress.ts";
+import { addSystemPaths, missingRequirements } from "./lab/requirements.ts";
+import { runningDemo } from "./lab/run-directory.ts";
+import { RUN_DIRECTORY } from "./parts/layout.ts";
 import { tour } from "./tour.ts";
 
 export interface SessionOptions {

@@ -1,13 +1,13 @@
 // `meshctl demo` for a person: what stands, what to try, and a load whose counts are shown until Ctrl-C.
 import { createInterface } from "node:readline";
 import colors from "picocolors";
-import { adminSocketOf, agentStatus } from "./agents.ts";
-import type { Demo } from "./demo.ts";
-import { addressOf, HOSTS, hostNamed, SERVER_HOST } from "./layout.ts";
+import { adminSocketOf, agentStatus } from "./lab/agents.ts";
+import type { Demo } from "./lab/demo.ts";
+import { startLoad } from "./lab/programs.ts";
+import type { Progress } from "./lab/progress.ts";
+import { EXAMPLES, LOGS } from "./lab/run-directory.ts";
+import { addressOf, HOSTS, hostNamed, SERVER_HOST } from "./parts/layout.ts";
 import { type LoadCounts, TELLS_EVERY_MS } from "./parts/load.ts";
-import { startLoad } from "./programs.ts";
-import type { Progress } from "./progress.ts";
-import { EXAMPLES, LOGS } from "./run-directory.ts";
 
 /** Time over which the shares of the versions are told, and between two lines where there is no terminal. */
 const SHARES_OVER_MS = 10_000;

@@ -1,11 +1,11 @@
 // API gateways with their http-route and tcp-route entries. They become VirtualServices, because Consul matches prefixes
 // by bytes and names no ports, unlike the Gateway API. https://developer.hashicorp.com/consul/docs/reference/config-entry/api-gateway
-import { wildcardHolds } from "../../agent/policy/hosts.ts";
+import { wildcardHolds } from "../../agent/policy/match/hosts.ts";
 import { type Route, servicesIn, type Target, timeoutOf, UNMATCHED } from "./chains.ts";
+import type { Fields } from "./consul/fields.ts";
+import { type Advice, NO_ACTION } from "./consul/losses.ts";
 import { filled, labelOf, sorted } from "./draft.ts";
-import type { Fields } from "./fields.ts";
 import { credentialOf, readTlsLimits, type Site, writeListener } from "./gateways.ts";
-import { type Advice, NO_ACTION } from "./losses.ts";
 import { readLimits, type UpstreamLimits } from "./resolvers.ts";
 import {
   type Comparison,

@@ -1,11 +1,12 @@
 // Compares an import with the resources that the config server holds: Workloads that the policies miss,
 // resources that applying would replace, and resources of an earlier import that are obsolete.
-import { isSameProtocol } from "../../agent/api/port-protocol.ts";
+
 import { ROOT_NAMESPACE, readWorkload, refOf, titleOf } from "../../agent/api/resource.ts";
-import type { AuthorizationPolicySpec } from "../../agent/api/security.ts";
-import type { ResourceDocument } from "../../agent/api/session.ts";
+import { isSameProtocol } from "../../agent/api/schema/port-protocol.ts";
+import type { AuthorizationPolicySpec } from "../../agent/api/security/security.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { Advice, Loss } from "./consul/losses.ts";
 import { ORIGIN_LABEL } from "./draft.ts";
-import type { Advice, Loss } from "./losses.ts";
 import { NAMESPACE_POLICY } from "./policies.ts";
 import type { ExpectedService, Imported } from "./translate.ts";
 

@@ -1,10 +1,10 @@
 // The result of an import while it grows: resources, losses, and the names that Consul's services get here.
 import { checkResource } from "../../agent/api/parse-resource.ts";
-import type { ResourceDocument } from "../../agent/api/session.ts";
-import { CommandFailure } from "../failure.ts";
-import { Entries } from "./entries.ts";
-import type { ConsulInput } from "./input.ts";
-import type { Advice, Loss } from "./losses.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import { CommandFailure } from "../base/failure.ts";
+import { Entries } from "./consul/entries.ts";
+import type { ConsulInput } from "./consul/input.ts";
+import type { Advice, Loss } from "./consul/losses.ts";
 
 /** On every imported resource, with the value `consul`. */
 export const ORIGIN_LABEL = "ironmesh.dev/imported-from";

@@ -1,10 +1,10 @@
 // Services behind terminating gateways. They have no agent that could enforce a policy, so the callers' agents route
 // only permitted callers to them. https://developer.hashicorp.com/consul/docs/reference/config-entry/terminating-gateway
-import { isAddress } from "../../agent/api/schema-parts.ts";
+import { isAddress } from "../../agent/api/schema/schema-parts.ts";
+import type { Fields } from "./consul/fields.ts";
+import { type Advice, NO_ACTION } from "./consul/losses.ts";
 import { type Draft, filled, sorted } from "./draft.ts";
-import type { Fields } from "./fields.ts";
 import { ANY_SERVICE, type Intentions, isAllow } from "./intentions.ts";
-import { type Advice, NO_ACTION } from "./losses.ts";
 
 export interface External {
   /** The hosts that callers use: those of its Destination, or the service's own. */

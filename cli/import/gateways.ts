@@ -1,10 +1,10 @@
 // Ingress gateways, and the parts that API gateways share with them. Each listener becomes a Gateway `consul-NAME.PORT`.
 // https://developer.hashicorp.com/consul/docs/reference/config-entry/ingress-gateway
-import { cipherSuite } from "../../agent/api/gateway-tls.ts";
+import { cipherSuite } from "../../agent/api/networking/gateway-tls.ts";
 import { type Route, servicesIn, type Target } from "./chains.ts";
+import type { Fields } from "./consul/fields.ts";
 import { PROTOCOLS } from "./defaults.ts";
 import { type Draft, filled, labelOf } from "./draft.ts";
-import type { Fields } from "./fields.ts";
 import { ANY_SERVICE } from "./intentions.ts";
 import { readLimits, type UpstreamLimits } from "./resolvers.ts";
 import { mergeEdits, readHeaders } from "./route-parts.ts";

@@ -1,10 +1,11 @@
 // Intentions of both forms, and which one decides a call. An exact destination outranks an exact source.
 // https://developer.hashicorp.com/consul/docs/secure-mesh/intention#precedence-and-match-order
+
+import { ELSEWHERE } from "./consul/entries.ts";
+import type { Fields } from "./consul/fields.ts";
+import type { Verdict } from "./consul/input.ts";
+import { type Advice, NO_ACTION } from "./consul/losses.ts";
 import type { Draft } from "./draft.ts";
-import { ELSEWHERE } from "./entries.ts";
-import type { Fields } from "./fields.ts";
-import type { Verdict } from "./input.ts";
-import { type Advice, NO_ACTION } from "./losses.ts";
 import { readPermission } from "./permissions.ts";
 import type { Permission, RequestSet } from "./request-sets.ts";
 import type { Tokens } from "./tokens.ts";

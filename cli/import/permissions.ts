@@ -1,9 +1,9 @@
 // The L7 permissions of an intention. A condition that policies cannot state is approximated towards refusing:
 // an allow matches fewer requests, and a deny matches more. Consul's semantics are those of agent/xds/rbac.go.
-import { conditionWord, HEADER_WORD } from "../../agent/api/policy-values.ts";
-import type { Fields } from "./fields.ts";
-import type { Verdict } from "./input.ts";
-import type { Advice } from "./losses.ts";
+import { conditionWord, HEADER_WORD } from "../../agent/api/schema/policy-values.ts";
+import type { Fields } from "./consul/fields.ts";
+import type { Verdict } from "./consul/input.ts";
+import type { Advice } from "./consul/losses.ts";
 import { type Condition, METHOD, PATH, type Permission, type RequestSet } from "./request-sets.ts";
 
 /** Every text that `fewer` matches is meant, and `more` matches every text that is meant. Equal lists are exact. */

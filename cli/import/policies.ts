@@ -3,10 +3,10 @@
 //   consul.default        ALLOW for the namespace: intentions for `*` and the default verdict, for services that come later.
 //   consul-SERVICE.deny   DENY: the calls that consul.default admits, and the service's own intentions do not.
 //   consul-SERVICE.closed DENY of all calls: stands in for a protection that cannot be imported.
-import type { AuthorizationRuleSpec } from "../../agent/api/security.ts";
+import type { AuthorizationRuleSpec } from "../../agent/api/security/security.ts";
+import type { Verdict } from "./consul/input.ts";
 import type { Defaults } from "./defaults.ts";
 import { type Draft, filled, sorted } from "./draft.ts";
-import type { Verdict } from "./input.ts";
 import { ANY_SERVICE, type Intentions } from "./intentions.ts";
 import { clausesOf, type RequestSet, requestsWith, SETS_MAX } from "./request-sets.ts";
 

@@ -1,14 +1,14 @@
 // Reads config entries, intentions, the default verdict and the sidecars of a running Consul.
 // A partial list could lack a deny, so every failed or filtered answer stops the import.
 // https://developer.hashicorp.com/consul/api-docs/config
-import { isMapping } from "../../agent/api/metadata.ts";
-import { CommandFailure, usage } from "../failure.ts";
-import { type ConsulAnswer, ConsulHttp } from "./consul-http.ts";
+import { isMapping } from "../../agent/api/schema/metadata.ts";
+import { CommandFailure, usage } from "../base/failure.ts";
+import { type ConsulAnswer, ConsulHttp } from "./consul/consul-http.ts";
+import { KINDS } from "./consul/entries.ts";
+import { Fields } from "./consul/fields.ts";
+import type { ConsulInput, Registered, Upstream, Verdict } from "./consul/input.ts";
+import type { Loss } from "./consul/losses.ts";
 import { mayRefuse } from "./defaults.ts";
-import { KINDS } from "./entries.ts";
-import { Fields } from "./fields.ts";
-import type { ConsulInput, Registered, Upstream, Verdict } from "./input.ts";
-import type { Loss } from "./losses.ts";
 import { loseRegistration } from "./sidecars.ts";
 
 const SERVICES_MAX = 20_000;

@@ -1,9 +1,9 @@
 // Sets of requests as AuthorizationPolicy can state them, and the step from an ordered list of permissions to such sets.
 // In Consul the first matching permission wins. Our rules have no order, so each rule excludes the earlier permissions.
-import type { AuthorizationRuleSpec } from "../../agent/api/security.ts";
-import { matchesPattern } from "../../agent/policy/patterns.ts";
+import type { AuthorizationRuleSpec } from "../../agent/api/security/security.ts";
+import { matchesPattern } from "../../agent/policy/authz/patterns.ts";
+import type { Verdict } from "./consul/input.ts";
 import { filled, sorted } from "./draft.ts";
-import type { Verdict } from "./input.ts";
 
 /** Rules for one caller of one service. Each excluded permission can multiply them. */
 export const SETS_MAX = 128;

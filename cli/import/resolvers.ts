@@ -1,9 +1,9 @@
 // service-resolver entries, and the limits that callers set for their upstreams, as parts of DestinationRules.
 // https://developer.hashicorp.com/consul/docs/reference/config-entry/service-resolver
-import { labels as labelsSchema } from "../../agent/api/schema-parts.ts";
+import { labels as labelsSchema } from "../../agent/api/schema/schema-parts.ts";
+import type { Fields } from "./consul/fields.ts";
+import type { Advice } from "./consul/losses.ts";
 import { durationText, filled } from "./draft.ts";
-import type { Fields } from "./fields.ts";
-import type { Advice } from "./losses.ts";
 
 /** Selects the Workloads of a subset whose filter is no list of labels. */
 const SUBSET_LABEL = "consul-subset";

@@ -1,9 +1,10 @@
 // The parts of one route: its match, header edits, timeout and retries. Consul's semantics are those of agent/xds/routes.go.
-import { headerName, headerOperations, retryOn } from "../../agent/api/http-fields.ts";
-import type { HttpMatchSpec, StringMatchSpec } from "../../agent/api/http-match.ts";
-import { regexReason } from "../../agent/api/schema-parts.ts";
+
+import type { HttpMatchSpec, StringMatchSpec } from "../../agent/api/networking/http-match.ts";
+import { headerName, headerOperations, retryOn } from "../../agent/api/schema/http-fields.ts";
+import { regexReason } from "../../agent/api/schema/schema-parts.ts";
+import type { Fields } from "./consul/fields.ts";
 import { filled } from "./draft.ts";
-import type { Fields } from "./fields.ts";
 
 export type Way = "exact" | "prefix" | "suffix" | "regex" | "present";
 

@@ -1,11 +1,11 @@
 // VirtualServices and DestinationRules for callers within the mesh, and the routes of gateways in the same form.
 import { type Chains, type Route, servicesIn, type Target } from "./chains.ts";
+import type { Fields } from "./consul/fields.ts";
+import { NO_ACTION } from "./consul/losses.ts";
 import type { Defaults } from "./defaults.ts";
 import { type Draft, durationText, filled, sorted } from "./draft.ts";
 import type { External } from "./external.ts";
-import type { Fields } from "./fields.ts";
 import { ANY_SERVICE, type Intentions } from "./intentions.ts";
-import { NO_ACTION } from "./losses.ts";
 import { readLimits, type UpstreamLimits } from "./resolvers.ts";
 
 /** No service has this host (RFC 6761 6.4), so calls to it fail. */

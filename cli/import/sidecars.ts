@@ -1,8 +1,9 @@
 // Lists the settings in the registrations of sidecars and gateways. The import translates none of them.
 // https://developer.hashicorp.com/consul/docs/reference/proxy/connect-proxy
+
+import type { Fields } from "./consul/fields.ts";
+import type { Advice } from "./consul/losses.ts";
 import { EXTENSION, mayRefuse } from "./defaults.ts";
-import type { Fields } from "./fields.ts";
-import type { Advice } from "./losses.ts";
 
 const LOOPBACK = ["", "localhost", "127.0.0.1", "::1"];
 

@@ -1,8 +1,9 @@
 // jwt-provider entries as rules of a RequestAuthentication, and the JWT requirements of intentions as conditions on claims.
 // https://developer.hashicorp.com/consul/docs/reference/config-entry/jwt-provider
+
+import type { Fields } from "./consul/fields.ts";
+import { type Advice, NO_ACTION } from "./consul/losses.ts";
 import { type Draft, durationText, filled } from "./draft.ts";
-import type { Fields } from "./fields.ts";
-import { type Advice, NO_ACTION } from "./losses.ts";
 import type { Condition, RequestSet } from "./request-sets.ts";
 
 /** Policies split these claims into words, and Consul compares the whole text. */

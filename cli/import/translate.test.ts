@@ -4,7 +4,7 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import fc from "fast-check";
-import { meshctl } from "../../test/support/cli-terminal.ts";
+import { meshctl } from "../../test/support/base/cli-terminal.ts";
 import {
   CALLS,
   type Call,
@@ -12,9 +12,9 @@ import {
   judgeOf,
   permissions,
   runImport,
-} from "../../test/support/imported-mesh.ts";
-import { ReportingMesh } from "../../test/support/reporting-mesh.ts";
-import { parseHcl } from "./hcl.ts";
+} from "../../test/support/policy/imported-mesh.ts";
+import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
+import { parseHcl } from "./consul/hcl.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-import-"));
@@ -37,7 +37,7 @@ const fromText = (stdin: string, ...words: string[]) =>
 const judge = async (entries: object[], verdict = "deny", ...words: string[]) =>
   judgeOf((await importEntries(entries, verdict, ...words)).resources, ["db", "later"]);
 
-/** Envoy's matching, which test/e2e/import-consul.test.ts observes on the real program. */
+/** Envoy's matching, which test/e2e/platforms/import-consul.test.ts observes on the real program. */
 function matches(http: object, { method, path, headers }: Call): boolean {
   const holds = (match: object, stem: string, text: string): boolean =>
     Object.entries(match).every(([name, value]) => {

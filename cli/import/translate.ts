@@ -1,15 +1,15 @@
 // From Consul's config entries and intentions to our resources, and the list of what was lost. Decision 78.
-import type { ResourceDocument } from "../../agent/api/session.ts";
-import { usage } from "../failure.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import { usage } from "../base/failure.ts";
 import { writeApiGateways } from "./api-gateways.ts";
 import { Chains } from "./chains.ts";
+import type { ConsulInput, Upstream } from "./consul/input.ts";
+import { type Advice, inOrder, type Loss } from "./consul/losses.ts";
 import { Defaults } from "./defaults.ts";
 import { Draft, type ImportOptions, sorted } from "./draft.ts";
 import { readExternals } from "./external.ts";
 import { writeGateway, writeIngress } from "./gateways.ts";
-import type { ConsulInput, Upstream } from "./input.ts";
 import { ANY_SERVICE, Intentions } from "./intentions.ts";
-import { type Advice, inOrder, type Loss } from "./losses.ts";
 import { closedServices, writePolicies } from "./policies.ts";
 import { writeRoutes } from "./routes.ts";
 import { Tokens } from "./tokens.ts";

@@ -1,7 +1,7 @@
 // An import as text: a YAML file that `meshctl apply` takes, and the losses as lines.
-import { clean, cleanLines } from "../output.ts";
-import { stringify } from "../yaml-package.ts";
-import type { Loss } from "./losses.ts";
+import { clean, cleanLines } from "../output/output.ts";
+import { stringify } from "../output/yaml-package.ts";
+import type { Loss } from "./consul/losses.ts";
 import type { ExpectedService, Imported } from "./translate.ts";
 
 /** Two lines: the loss, and the next action. */

@@ -10,16 +10,16 @@
 import { randomInt } from "node:crypto";
 import { existsSync, mkdirSync, renameSync, rmSync, statSync } from "node:fs";
 import { join, resolve } from "node:path";
-import { parseJoinToken } from "../../agent/api/join-token.ts";
+import { parseJoinToken } from "../../agent/api/session/join-token.ts";
 import { Backoff } from "../../agent/base/backoff.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
-import { AdminClient } from "../admin-client.ts";
-import { CommandFailure } from "../failure.ts";
-import { clean } from "../output.ts";
-import { readSecret } from "../secret.ts";
-import type { Surroundings } from "../surroundings.ts";
+import { CommandFailure } from "../base/failure.ts";
+import { readSecret } from "../base/secret.ts";
+import { AdminClient } from "../client/admin-client.ts";
+import type { Surroundings } from "../client/command-context.ts";
+import { clean } from "../output/output.ts";
 import { startService } from "./install.ts";
-import { readStanding } from "./standing.ts";
+import { readStanding } from "./membership.ts";
 import { run, runOrFail } from "./system.ts";
 import { AGENT_UNIT, CONTAINERS_UNIT, REDIRECT_UNIT } from "./unit-files.ts";
 

@@ -1,7 +1,7 @@
 // Makes this machine's config server a service of systemd. It can be run again, and then changes only missing or different parts.
 import { existsSync, readFileSync, statSync } from "node:fs";
 import { basename } from "node:path";
-import { CommandFailure } from "../failure.ts";
+import { CommandFailure } from "../base/failure.ts";
 import { installExecutable, refuseSources, writeMissing, writeWhole } from "./install.ts";
 import { isRoot, isSystemdHost, run, runOrFail } from "./system.ts";
 import {

@@ -13,7 +13,7 @@ import {
   writeFileSync,
 } from "node:fs";
 import { basename, dirname } from "node:path";
-import { CommandFailure } from "../failure.ts";
+import { CommandFailure } from "../base/failure.ts";
 import { isPackaged, isPackagedFile } from "./packaged.ts";
 import { asksResolved, isRoot, isSystemdHost, restartResolved, runOrFail } from "./system.ts";
 import {

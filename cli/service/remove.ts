@@ -2,11 +2,11 @@
 // found by its admin socket.
 import { existsSync, readdirSync, rmdirSync, rmSync, statSync } from "node:fs";
 import { dirname } from "node:path";
-import { LOG_DIR } from "../../agent/api/admin.ts";
-import { AdminClient } from "../admin-client.ts";
-import type { AgentOptions } from "../agent-options.ts";
-import { CommandFailure } from "../failure.ts";
-import type { Terminal } from "../terminal.ts";
+import { LOG_DIR } from "../../agent/api/session/admin.ts";
+import { CommandFailure } from "../base/failure.ts";
+import type { Terminal } from "../base/terminal.ts";
+import { AdminClient } from "../client/admin-client.ts";
+import type { AgentOptions } from "../options/agent-options.ts";
 import { stagingOf } from "./first-boot.ts";
 import { isPackaged } from "./packaged.ts";
 import { isSystemdHost, restartResolved, run, runOrFail } from "./system.ts";

@@ -1,8 +1,8 @@
 // The host's own programs, run to their end in the installer's name.
 import { spawnSync } from "node:child_process";
 import { existsSync } from "node:fs";
-import { readText } from "../check/reading/text.ts";
-import { CommandFailure } from "../failure.ts";
+import { CommandFailure } from "../base/failure.ts";
+import { readText } from "../host/text.ts";
 
 /** systemd is this host's init (sd_booted(3)). */
 export const isSystemdHost = (): boolean => existsSync("/run/systemd/system");
@@ -37,7 +37,7 @@ export function runOrFail(next: string, ...command: readonly string[]): void {
     throw new CommandFailure(`${command.join(" ")} ended with ${code}: ${said}`, next);
 }
 
-/** Programs of this host ask systemd-resolved without DNS (nss-resolve(8)). As the agent reads it (agent/os/host-resolvers.ts). */
+/** Programs of this host ask systemd-resolved without DNS (nss-resolve(8)). As the agent reads it (agent/os/host/host-resolvers.ts). */
 export const asksResolved = (): boolean =>
   /^\s*hosts:.*\sresolve(\s|$)/m.test(readText("/etc/nsswitch.conf") ?? "");
 

@@ -5,7 +5,7 @@ import {
   type CertificateView,
   type CredentialRequest,
   ENDS_SOON_MS,
-} from "../../agent/api/credentials.ts";
+} from "../../agent/api/session/credentials.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 
 export interface CheckedCredential {

@@ -2,7 +2,7 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { hostIdentity, serverIdentity } from "../../agent/api/spiffe.ts";
+import { hostIdentity, serverIdentity } from "../../agent/api/schema/spiffe.ts";
 import { readCertificate, verifyChain } from "../../agent/pki/verify-chain.ts";
 import { BACKDATE_MS, createCsr } from "../../agent/pki/x509.ts";
 import { AuthorityFiles } from "./authority-files.ts";

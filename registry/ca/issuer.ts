@@ -1,8 +1,8 @@
 // The certificate authority: a root that signs intermediates and an intermediate that signs everything else, made at the first
 // start and kept 0600 in the state directory. It gives a host its own identity and what its grant names, and nothing more.
 import { createHmac, X509Certificate } from "node:crypto";
-import { METRICS_SERVER_NAME } from "../../agent/api/session.ts";
-import { hostIdentity, parseSpiffeId, serverIdentity } from "../../agent/api/spiffe.ts";
+import { hostIdentity, parseSpiffeId, serverIdentity } from "../../agent/api/schema/spiffe.ts";
+import { METRICS_SERVER_NAME } from "../../agent/api/session/session.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { sha256OfCertificate } from "../../agent/pki/pem.ts";
 import { readCertificate } from "../../agent/pki/verify-chain.ts";

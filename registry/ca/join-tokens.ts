@@ -1,6 +1,8 @@
 // Join tokens: an operator's grant to one host, or to a group of hosts. The host gets the text; the store gets a record without the secret.
 
 import { isIP } from "node:net";
+import type { TokenGroup } from "../../agent/api/operator/operator-api.ts";
+import { SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
 import {
   isGrantableAccount,
   isHostName,
@@ -8,9 +10,7 @@ import {
   TOKEN_ACCOUNTS_MAX,
   TOKEN_ADDRESSES_MAX,
   writeJoinToken,
-} from "../../agent/api/join-token.ts";
-import type { TokenGroup } from "../../agent/api/operator-api.ts";
-import { SYSTEM_NAMESPACE } from "../../agent/api/spiffe.ts";
+} from "../../agent/api/session/join-token.ts";
 import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
 import { hashOfSecret, makeSecret } from "./secrets.ts";
 

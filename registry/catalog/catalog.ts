@@ -1,8 +1,12 @@
 // Where the mesh's services and endpoints come from, behind an interface: Workload resources and the hosts that joined declare them;
 // sources (registry/sources) only add services that no resource declares.
 
-import type { DiscoveredService } from "../../agent/api/discovered.ts";
-import type { CatalogEndpoint, CatalogService, ResourceDocument } from "../../agent/api/session.ts";
+import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
+import type {
+  CatalogEndpoint,
+  CatalogService,
+  ResourceDocument,
+} from "../../agent/api/session/session.ts";
 import type { Problem, Result } from "../../agent/base/result.ts";
 import type { Reservation } from "./virtual-addresses.ts";
 

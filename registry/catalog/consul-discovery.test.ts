@@ -1,9 +1,9 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import type { DiscoveredService } from "../../agent/api/discovered.ts";
+import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
-import { systemClock, systemTimers } from "../../agent/os/clock.ts";
-import { TestConsul } from "../../test/support/consul.ts";
+import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
+import { TestConsul } from "../../test/support/server/consul.ts";
 import { ConsulCatalogApi } from "../consul/catalog-api.ts";
 import { ConsulClient } from "../consul/client.ts";
 import { believe, discoverServices, FORGET_AFTER_MS } from "./consul-discovery.ts";

@@ -6,7 +6,7 @@
 // Instances at addresses that other hosts cannot mean (loopback and the like) are left out: who registers there could else
 // make every host dial its own services.
 
-import type { DiscoveredEndpoint, DiscoveredService } from "../../agent/api/discovered.ts";
+import type { DiscoveredEndpoint, DiscoveredService } from "../../agent/api/operator/discovered.ts";
 import type { Log } from "../../agent/base/log.ts";
 import type { ConsulCatalogApi, Instance } from "../consul/catalog-api.ts";
 import type { Blocking, ConsulFailure, Indexed } from "../consul/client.ts";

@@ -1,11 +1,11 @@
 // What publishing and discovery cost a real Consul, and what a lost server does to its hosts' checks. Time is virtual.
 import { expect, spyOn } from "bun:test";
-import type { CatalogEndpoint, CatalogService } from "../../agent/api/session.ts";
+import type { CatalogEndpoint, CatalogService } from "../../agent/api/session/session.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
-import { TestConsul } from "../../test/support/consul.ts";
-import { fullTierTest } from "../../test/support/full-tier.ts";
-import { VirtualClock } from "../../test/support/virtual-clock.ts";
+import { fullTierTest } from "../../test/support/base/full-tier.ts";
+import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
+import { TestConsul } from "../../test/support/server/consul.ts";
 import { ConsulCatalogApi } from "../consul/catalog-api.ts";
 import { ConsulClient } from "../consul/client.ts";
 import { discoverServices } from "./consul-discovery.ts";

@@ -3,8 +3,8 @@
 // server. One server writes at a time, the one that holds a lock; each tells under its session which hosts it sees. What we write is
 // for others to read: nothing of it is ever read back as truth.
 import { createHash } from "node:crypto";
-import type { DiscoveredService } from "../../agent/api/discovered.ts";
-import type { CatalogEndpoint, CatalogService } from "../../agent/api/session.ts";
+import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
+import type { CatalogEndpoint, CatalogService } from "../../agent/api/session/session.ts";
 import type { Timer } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import type { ConsulCatalogApi, ServiceRegistration } from "../consul/catalog-api.ts";

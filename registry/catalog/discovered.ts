@@ -8,10 +8,10 @@ import {
   type DiscoveredEndpoint,
   type DiscoveredService,
   sourceOf,
-} from "../../agent/api/discovered.ts";
-import { saysUdp } from "../../agent/api/port-protocol.ts";
-import type { CatalogEndpoint } from "../../agent/api/session.ts";
-import { placeText } from "../../agent/base/place.ts";
+} from "../../agent/api/operator/discovered.ts";
+import { saysUdp } from "../../agent/api/schema/port-protocol.ts";
+import type { CatalogEndpoint } from "../../agent/api/session/session.ts";
+import { placeText } from "../../agent/base/net/listen-address.ts";
 import type { CatalogHost } from "./catalog.ts";
 import { type Draft, type Gathered, serviceHostOf } from "./draft.ts";
 

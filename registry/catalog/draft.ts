@@ -1,5 +1,5 @@
 // Services as they are being gathered from resources and other catalogs, before they have virtual addresses.
-import type { CatalogEndpoint } from "../../agent/api/session.ts";
+import type { CatalogEndpoint } from "../../agent/api/session/session.ts";
 import type { Problem } from "../../agent/base/result.ts";
 
 export interface Draft {

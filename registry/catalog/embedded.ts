@@ -1,16 +1,17 @@
 // The embedded catalog: pure. A Workload on a joined host is an endpoint only if that host's grant holds the Workload's
 // service account; so neither a host nor a Workload alone can put an address behind a service.
+
+import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import { NETWORK, networksOfHosts } from "../../agent/api/networks.ts";
-import { isSameProtocol, saysUdp } from "../../agent/api/port-protocol.ts";
 import { readServiceEntry, readWorkload, titleOf } from "../../agent/api/resource.ts";
+import { isSameProtocol, saysUdp } from "../../agent/api/schema/port-protocol.ts";
 import {
   type CatalogEndpoint,
   type CatalogService,
   type ResourceDocument,
   UNIT_BYTES_MAX,
-} from "../../agent/api/session.ts";
-import type { WorkloadSpec } from "../../agent/api/workload.ts";
-import { readPlace } from "../../agent/base/place.ts";
+} from "../../agent/api/session/session.ts";
+import { readPlace } from "../../agent/base/net/listen-address.ts";
 import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
 import type { Catalog, CatalogHost, CatalogInput, CatalogView } from "./catalog.ts";
 import { addDiscovered } from "./discovered.ts";

@@ -1,6 +1,7 @@
 // Which tasks a TaskWorkload selects.
-import type { DiscoveredTask } from "../../agent/api/discovered.ts";
-import type { TaskWorkloadSpec } from "../../agent/api/task-workload.ts";
+
+import type { TaskWorkloadSpec } from "../../agent/api/ironmesh/task-workload.ts";
+import type { DiscoveredTask } from "../../agent/api/operator/discovered.ts";
 
 type Wanted = { readonly [name: string]: string | undefined };
 

@@ -5,7 +5,7 @@ import { err, ok, type Result } from "../../agent/base/result.ts";
 
 export const REUSE_AFTER_MS = 86_400_000;
 /** 0.0 and 255.255 of the range stay unused: some stacks take them for network and broadcast addresses. 255.254 is
- *  no service's: apps see it where they cannot see their callers (agent/os/redirect/rules.ts). */
+ *  no service's: apps see it where they cannot see their callers (agent/redirect/plan/rules.ts). */
 export const VIRTUAL_ADDRESSES_MAX = 65_533;
 
 export interface Reservation {

@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createCsr, createRoot, issueCertificate, readCsr } from "../../agent/pki/x509.ts";
-import { TestConsul } from "../../test/support/consul.ts";
+import { TestConsul } from "../../test/support/server/consul.ts";
 import { Cancel, ConsulClient, ConsulFailure, parseConsulUrl } from "./client.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-consul-client-"));

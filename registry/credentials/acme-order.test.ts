@@ -2,7 +2,7 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { createServer, type Server } from "node:https";
 import type { AddressInfo } from "node:net";
-import { testAuthority, testLeaf } from "../../test/support/test-pki.ts";
+import { testAuthority, testLeaf } from "../../test/support/security/test-pki.ts";
 import { makeAccountKey, orderCertificate, termsOf } from "./acme-order.ts";
 
 interface Answer {

@@ -2,7 +2,7 @@
 import { Agent } from "node:https";
 import { rootCertificates } from "node:tls";
 import type { Authorization } from "acme-client";
-import { CHALLENGE_TOKEN } from "../../agent/base/challenge.ts";
+import { CHALLENGE_TOKEN } from "../../agent/base/net/acme-challenge.ts";
 
 /** Where certificates are ordered, and as whom. */
 export interface AcmeServer {

@@ -3,10 +3,14 @@ import { beforeEach, expect, test } from "bun:test";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { ok } from "../../agent/base/result.ts";
-import { type TestAuthority, testAuthority, testLeaf } from "../../test/support/test-pki.ts";
-import { VirtualClock } from "../../test/support/virtual-clock.ts";
+import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
+import {
+  type TestAuthority,
+  testAuthority,
+  testLeaf,
+} from "../../test/support/security/test-pki.ts";
 import { Vault } from "../ca/vault.ts";
-import { challengeOf, orderOf, secretOf } from "../push/gateway-secrets.ts";
+import { challengeOf, orderOf, secretOf } from "../model/gateway-secrets.ts";
 import { SqliteStore } from "../store/sqlite.ts";
 import type { AccessChange } from "../store/store.ts";
 import { AcmeFailure, type orderCertificate } from "./acme-order.ts";

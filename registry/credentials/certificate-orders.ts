@@ -5,12 +5,12 @@
 //    +--- back-off ---+ refused
 //
 // Several servers over one store order each certificate once: who has its claim does.
-import type { CertificateView } from "../../agent/api/credentials.ts";
+import type { CertificateView } from "../../agent/api/session/credentials.ts";
 import type { Clock, Random, Timer, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { checkCredential } from "../ca/check-credential.ts";
-import { challengeOf, credentialsByHost, orderOf, secretOf } from "../push/gateway-secrets.ts";
+import { challengeOf, credentialsByHost, orderOf, secretOf } from "../model/gateway-secrets.ts";
 import type { AgentStatus } from "../push/hub.ts";
 import type { Access, AccessChange, MeshState, Store } from "../store/store.ts";
 import {

@@ -1,10 +1,10 @@
 // Sealed secrets for gateways, as text and as operators see them: certificates, and orders for certificates by ACME.
 import { createHash, X509Certificate } from "node:crypto";
-import type { CredentialView } from "../../agent/api/credentials.ts";
-import { ENDS_SOON_MS } from "../../agent/api/credentials.ts";
-import type { MeshStatus } from "../../agent/api/operator-api.ts";
+import type { MeshStatus } from "../../agent/api/operator/operator-api.ts";
+import type { CredentialView } from "../../agent/api/session/credentials.ts";
+import { ENDS_SOON_MS } from "../../agent/api/session/credentials.ts";
 import type { Vault } from "../ca/vault.ts";
-import { credentialsByHost, orderOf, secretOf } from "../push/gateway-secrets.ts";
+import { credentialsByHost, orderOf, secretOf } from "../model/gateway-secrets.ts";
 import type { MeshState, SealedSecret } from "../store/store.ts";
 import type { AcmeServer } from "./acme-order.ts";
 import { hostsDue } from "./renewal.ts";

@@ -1,6 +1,6 @@
 // When a certificate that is got by ACME is due, and for which hosts.
-import type { CertificateView } from "../../agent/api/credentials.ts";
-import { gatewayHostsOf } from "../push/gateway-secrets.ts";
+import type { CertificateView } from "../../agent/api/session/credentials.ts";
+import { gatewayHostsOf } from "../model/gateway-secrets.ts";
 import type { MeshState } from "../store/store.ts";
 import type { Order } from "./kept-secrets.ts";
 

@@ -5,14 +5,14 @@ import type { IncomingMessage } from "node:http";
 import type { TLSSocket } from "node:tls";
 import { parse } from "hono/utils/cookie";
 import { type WebSocket, WebSocketServer } from "ws";
-import type { GraphView, LiveView } from "../../agent/api/edges.ts";
-import type { RolloutView } from "../../agent/api/rollout-status.ts";
+import type { RolloutView } from "../../agent/api/ironmesh/rollout-status.ts";
+import type { GraphView, LiveView } from "../../agent/api/session/edges.ts";
 import type { Timer, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
-import { parseWindow } from "../http/graph.ts";
+import { parseWindow } from "../http/routes/graph.ts";
 import { keepAlive } from "../http/sessions.ts";
 import type { Hub } from "../push/hub.ts";
-import { areEqualTexts, COOKIE_NAME, isSameOrigin } from "./guard.ts";
+import { areEqualTexts, COOKIE_NAME, isSameOrigin } from "./csrf.ts";
 import type { OperatorSessions } from "./sessions.ts";
 
 const LIVE_PATH = "/dashboard/live";

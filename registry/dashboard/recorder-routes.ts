@@ -4,26 +4,21 @@ import { type Context, Hono } from "hono";
 import { getCookie } from "hono/cookie";
 import { createMiddleware } from "hono/factory";
 import * as z from "zod";
+import { mayTap, type Role, tapperOf } from "../../agent/api/operator/roles.ts";
 import {
   type RecordingPage,
   type RecordingsPage,
   type RefusalPage,
   type RefusalsPage,
   withoutParameters,
-} from "../../agent/api/recordings.ts";
-import { mayTap, type Role, tapperOf } from "../../agent/api/roles.ts";
+} from "../../agent/api/session/recordings.ts";
 import type { Clock, Timers } from "../../agent/base/clock.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
-import { refuse, tooSoon } from "../http/answers.ts";
-import { auditReading } from "../http/call-audit.ts";
-import type { Limits } from "../http/limits.ts";
-import type { Bindings } from "../http/peer.ts";
-import { topic } from "../http/shares.ts";
-import { compiledOn, decisionShareOf, findDecision } from "../push/find-decision.ts";
-import type { Hub } from "../push/hub.ts";
-import type { Mesh } from "../push/mesh.ts";
-import { AGENTS_WITHIN_MS, type OtherServers } from "../push/other-servers.ts";
-import { isOwnDecision } from "../push/recall.ts";
+import type { Mesh } from "../changes/mesh.ts";
+import { namespaceOf, refusalPage, refusalRows } from "../diagnose/denial-view.ts";
+import type { Refusal, Refusals } from "../diagnose/denials.ts";
+import { compiledOn, decisionShareOf, findDecision } from "../diagnose/find-decision.ts";
+import { isOwnDecision } from "../diagnose/recall.ts";
 import {
   meshRecording,
   meshRecordings,
@@ -33,13 +28,18 @@ import {
   refusalElsewhere,
   refusalQuestion,
   roundShareOf,
-} from "../push/recorder-share.ts";
-import type { Recordings } from "../push/recordings.ts";
-import { namespaceOf, refusalPage, refusalRows } from "../push/refusal-view.ts";
-import type { Refusal, Refusals } from "../push/refusals.ts";
-import { COOKIE } from "./guard.ts";
-import { recordingPage, summaryOf } from "./recording-view.ts";
+} from "../diagnose/recorder-share.ts";
+import type { Recordings } from "../diagnose/recordings.ts";
+import { auditReading } from "../http/call-audit.ts";
+import { refuse, tooSoon } from "../http/errors.ts";
+import type { Limits } from "../http/limits.ts";
+import type { Bindings } from "../http/peer.ts";
+import { topic } from "../http/peers.ts";
+import { AGENTS_WITHIN_MS, type OtherServers } from "../peers/other-servers.ts";
+import type { Hub } from "../push/hub.ts";
+import { COOKIE } from "./csrf.ts";
 import type { OperatorSessions } from "./sessions.ts";
+import { recordingPage, summaryOf } from "./views/recording-view.ts";
 
 export interface RecorderDeps {
   readonly hub: Hub;

@@ -3,39 +3,39 @@ import { type Context, Hono } from "hono";
 import { deleteCookie, getCookie, setCookie } from "hono/cookie";
 import { etag } from "hono/etag";
 import * as z from "zod";
-import type { ServiceView } from "../../agent/api/edges.ts";
-import type { ProposalPage } from "../../agent/api/proposal.ts";
+import type { ProposalPage } from "../../agent/api/operator/proposal.ts";
 import { DEFAULT_NAMESPACE, ROOT_NAMESPACE, readWorkload } from "../../agent/api/resource.ts";
+import type { ServiceView } from "../../agent/api/session/edges.ts";
 import { assert } from "../../agent/base/assert.ts";
 import type { Clock } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
-import type { AdoptionDeps } from "../http/adoption.ts";
-import { bounded, readBody, refuse } from "../http/answers.ts";
-import { type ExplainDeps, explainEdge } from "../http/explain.ts";
+import { NEW_OPERATOR_TOKEN, OPERATOR_REFUSALS, operatorOf } from "../auth/operator-token.ts";
+import type { LoginBook } from "../auth/session-store.ts";
+import { bounded, readBody, refuse } from "../http/errors.ts";
+import type { Bindings } from "../http/peer.ts";
+import type { AdoptionDeps } from "../http/routes/adoption.ts";
+import { type ExplainDeps, explainEdge } from "../http/routes/explain.ts";
 import {
   finishBody,
   type LoginRoutesDeps,
   OIDC_BODY_BYTES_MAX,
   refuseLogin,
   withinLoginBudget,
-} from "../http/login-routes.ts";
-import { NEW_OPERATOR_TOKEN, OPERATOR_REFUSALS, operatorOf } from "../http/operator-token.ts";
-import type { Bindings } from "../http/peer.ts";
-import type { LoginBook } from "../people/login-book.ts";
-import { NO_FACTS } from "../push/mesh-facts.ts";
-import type { MeshTraffic } from "../push/mesh-traffic.ts";
-import type { TrafficSeries } from "../push/traffic-series.ts";
+} from "../http/routes/login.ts";
+import { NO_FACTS } from "../model/mesh-index.ts";
 import type { Store } from "../store/store.ts";
+import type { MeshTraffic } from "../traffic/mesh-traffic.ts";
+import type { TrafficSeries } from "../traffic/traffic-series.ts";
 import { ASSETS } from "./assets.ts";
-import type { ChangeIndex } from "./change-index.ts";
-import { areEqualTexts, COOKIE, CSRF_FIELD, guarded, isSameOrigin } from "./guard.ts";
-import { serviceView } from "./service-view.ts";
+import { areEqualTexts, COOKIE, CSRF_FIELD, guarded, isSameOrigin } from "./csrf.ts";
 import {
   csrfOf,
   type OperatorSession,
   type OperatorSessions,
   SESSION_LIFETIME_MS,
 } from "./sessions.ts";
+import type { ChangeIndex } from "./views/change-index.ts";
+import { serviceView } from "./views/service-view.ts";
 
 const LOGIN_BYTES_MAX = 4_096;
 

@@ -1,12 +1,12 @@
 // Who is logged in to the page: in memory, bounded. The browser holds a random secret in a cookie that scripts cannot read; here is
 // its hash. A session ends with its time, with the operator's token, and with the server. People who log in by OpenID Connect have
-// their session in the store instead (people/login-book.ts), so every server of the mesh knows it.
+// their session in the store instead (registry/auth/session-store.ts), so every server of the mesh knows it.
 import { createHash } from "node:crypto";
-import type { Role } from "../../agent/api/roles.ts";
+import type { Role } from "../../agent/api/operator/roles.ts";
 import type { Clock } from "../../agent/base/clock.ts";
+import { isExpired, rolesOf, tokenHashOf } from "../auth/operator-token.ts";
+import type { LoginBook } from "../auth/session-store.ts";
 import { hashOfSecret, makeSecret } from "../ca/secrets.ts";
-import { isExpired, rolesOf, tokenHashOf } from "../http/operator-token.ts";
-import type { LoginBook } from "../people/login-book.ts";
 import type { OperatorRecord, Store } from "../store/store.ts";
 
 export const SESSION_LIFETIME_MS = 12 * 3_600_000;

@@ -2,19 +2,19 @@
 // role, and the API gives the same data to every role (http/route-roles.ts).
 import { type Context, Hono } from "hono";
 import { getCookie } from "hono/cookie";
-import type { NamesPage } from "../../agent/api/page-views.ts";
-import { refuse } from "../http/answers.ts";
-import { answerBody } from "../http/explain.ts";
+import type { NamesPage } from "../../agent/api/operator/page-views.ts";
+import { refuse } from "../http/errors.ts";
 import type { Bindings } from "../http/peer.ts";
-import { NO_FACTS } from "../push/mesh-facts.ts";
-import { resourceNameOf } from "../push/resource-reach.ts";
-import { certificatesPage } from "./certificates-view.ts";
-import { type ChangesDeps, changePage, changesPage } from "./changes-view.ts";
-import { explainPage, questionOf } from "./explain-view.ts";
-import { COOKIE, guarded } from "./guard.ts";
-import { type HostsDeps, hostPage, hostsPage } from "./hosts-view.ts";
-import { type PoliciesDeps, policiesPage, resourcePage } from "./policies-view.ts";
+import { answerBody } from "../http/routes/explain.ts";
+import { NO_FACTS } from "../model/mesh-index.ts";
+import { resourceNameOf } from "../model/resource-reach.ts";
+import { COOKIE, guarded } from "./csrf.ts";
 import type { OperatorSessions } from "./sessions.ts";
+import { certificatesPage } from "./views/certificates-view.ts";
+import { type ChangesDeps, changePage, changesPage } from "./views/changes-view.ts";
+import { explainPage, questionOf } from "./views/explain-view.ts";
+import { type HostsDeps, hostPage, hostsPage } from "./views/hosts-view.ts";
+import { type PoliciesDeps, policiesPage, resourcePage } from "./views/policies-view.ts";
 
 type ViewDeps = HostsDeps & PoliciesDeps & ChangesDeps & { readonly sessions: OperatorSessions };
 

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../test/support/virtual-clock.ts";
+import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { ADMITTED_PER_TURN, Admission } from "./admission.ts";
 
 test("a crowd is admitted in order, a few per turn, without the clients that gave up", () => {

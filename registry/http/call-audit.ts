@@ -2,8 +2,8 @@
 import type { Context } from "hono";
 import type { Clock } from "../../agent/base/clock.ts";
 import { ok } from "../../agent/base/result.ts";
-import type { Mesh } from "../push/mesh.ts";
-import { tooSoon } from "./answers.ts";
+import type { Mesh } from "../changes/mesh.ts";
+import { tooSoon } from "./errors.ts";
 import type { Limits } from "./limits.ts";
 
 const AUDIT_LINE = "read recorded and refused calls, for up to an hour";

@@ -4,8 +4,9 @@ import type { Context } from "hono";
 import { readWorkload } from "../../agent/api/resource.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
-import { addressBlocks } from "../../agent/policy/address-block.ts";
-import type { AbsentHosts } from "../push/absent-hosts.ts";
+import { addressBlocks } from "../../agent/policy/match/address-block.ts";
+import { isUsable } from "../auth/operator-access.ts";
+import type { AbsentHosts } from "../controllers/absent-hosts.ts";
 import {
   type HostRecord,
   type Store,
@@ -14,9 +15,8 @@ import {
   type TokenRefusal,
   type TokenUse,
 } from "../store/store.ts";
-import { refuse } from "./answers.ts";
+import { refuse } from "./errors.ts";
 import type { Limits } from "./limits.ts";
-import { isUsable } from "./operator-access.ts";
 
 export type JoinRefusal = TokenRefusal | "token_wrong_address";
 

@@ -4,12 +4,12 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { ok } from "../../agent/base/result.ts";
+import { OPERATOR_TTL_DEFAULT_MS } from "../auth/operator-access.ts";
+import { operatorOf } from "../auth/operator-token.ts";
 import { hashOfSecret } from "../ca/secrets.ts";
 import { SqliteStore } from "../store/sqlite.ts";
 import type { OperatorRecord, Store } from "../store/store.ts";
 import { keepTokenFile } from "./first-operator.ts";
-import { OPERATOR_TTL_DEFAULT_MS } from "./operator-access.ts";
-import { operatorOf } from "./operator-token.ts";
 
 let stateDir: string;
 let store: Store;

@@ -2,16 +2,16 @@
 // that directory has the CA's keys already, so neither gives away more.
 import { existsSync, readFileSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { LOCAL_ACCESS_FILE, type LocalAccess } from "../../agent/api/operator-api.ts";
+import { LOCAL_ACCESS_FILE, type LocalAccess } from "../../agent/api/operator/operator-api.ts";
 import type { Clock } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, ok } from "../../agent/base/result.ts";
+import { OPERATOR_TTL_DEFAULT_MS } from "../auth/operator-access.ts";
+import { isExpired, tokenHashOf } from "../auth/operator-token.ts";
 import { writePrivateFile } from "../ca/authority-files.ts";
 import { hashOfSecret, makeSecret } from "../ca/secrets.ts";
 import type { OperatorRecord, Store } from "../store/store.ts";
-import { LOCAL_OPERATOR } from "./only-operators.ts";
-import { OPERATOR_TTL_DEFAULT_MS } from "./operator-access.ts";
-import { isExpired, tokenHashOf } from "./operator-token.ts";
+import { LOCAL_OPERATOR } from "./require-operator.ts";
 
 const TOKEN_FILE = "operator-token";
 /** The hash of what the token file held last, so that its removal is noticed. */

@@ -1,5 +1,5 @@
 // The host that a connection's certificate proves.
-import { parseSpiffeId, SYSTEM_NAMESPACE } from "../../agent/api/spiffe.ts";
+import { parseSpiffeId, SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { BACKDATE_MS } from "../../agent/pki/x509.ts";
 import { membershipIn } from "../ca/membership-serial.ts";

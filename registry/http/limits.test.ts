@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
-import { VirtualClock } from "../../test/support/virtual-clock.ts";
+import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { hashOfSecret } from "../ca/secrets.ts";
 import { SqliteStore } from "../store/sqlite.ts";
-import { type AgentRoutesDeps, agentRoutes } from "./agents.ts";
 import { CERTIFICATES, CONNECTIONS, Limits, REFUSED_JOINS, REQUESTS, SESSIONS } from "./limits.ts";
+import { type AgentRoutesDeps, agentRoutes } from "./routes/agents.ts";
 
 const peer = (identity: string) =>
   ({ is: "verified", identity, notBeforeMs: 0, notAfterMs: 1, serial: "01" }) as const;

@@ -1,9 +1,10 @@
 // What this server does for one host, or for one address that shows no certificate, however often it is asked: so that what one asks
 // costs the others nothing. All budgets are here. Requests from the server's own machine (loopback) that show no host's certificate have
 // none: whoever is there can stop the server anyway.
-import { type Budget, Budgets } from "../../agent/base/budgets.ts";
+
 import type { Clock } from "../../agent/base/clock.ts";
-import { networkOf } from "../../agent/base/ip-text.ts";
+import { type Budget, Budgets } from "../../agent/base/keyed-rate-limiter.ts";
+import { networkOf } from "../../agent/base/net/ip-text.ts";
 import type { Bindings } from "./peer.ts";
 
 /** New connections of one network, refused before TLS, which costs a millisecond or two. Hosts behind one translated address share it. */

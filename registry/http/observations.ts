@@ -10,13 +10,13 @@ import {
   writeFileSync,
 } from "node:fs";
 import { join } from "node:path";
-import { type Observation, parseObservation } from "../../agent/api/observation.ts";
-import type { ProposalView } from "../../agent/api/proposal.ts";
+import { type Observation, parseObservation } from "../../agent/api/operator/observation.ts";
+import type { ProposalView } from "../../agent/api/operator/proposal.ts";
 import { DEFAULT_NAMESPACE } from "../../agent/api/resource.ts";
 import { propose } from "../../agent/policy/adopt/proposal.ts";
 import { SharedAccounts } from "../../agent/policy/adopt/shared-accounts.ts";
 import { writeProposal } from "../../agent/policy/adopt/write.ts";
-import { foundServices } from "../push/found-services.ts";
+import { foundServices } from "../model/found-services.ts";
 import type { HostRecord, MeshState } from "../store/store.ts";
 
 type Proposed = Omit<ProposalView, "yaml" | "warnings">;

@@ -1,14 +1,14 @@
 // Who is at the other end of a connection, as TLS proved it; handed to the routes by whoever owns the socket.
 import type { X509Certificate } from "node:crypto";
 import type { TLSSocket } from "node:tls";
-import { parseSpiffeId } from "../../agent/api/spiffe.ts";
+import { parseSpiffeId } from "../../agent/api/schema/spiffe.ts";
 import { CHAIN_LENGTH_MAX } from "../../agent/pki/chain-length.ts";
 import { type CertificateFacts, readCertificate } from "../../agent/pki/verify-chain.ts";
 
 export type Peer =
   /** No client certificate: operators, and hosts that join. */
   | { readonly is: "none" }
-  /** Leaf first, PEM. Proves only that the peer has its key: TLS says "expired" of a stranger's certificate, too (returning.ts). */
+  /** Leaf first, PEM. Proves only that the peer has its key: TLS says "expired" of a stranger's certificate, too (expired-renewal.ts). */
   | { readonly is: "expired"; readonly chain: readonly string[] }
   /** A certificate our root does not vouch for now. */
   | { readonly is: "refused"; readonly reason: string }

@@ -1,8 +1,8 @@
 import { beforeEach, expect, test } from "bun:test";
 import { SILENT_LOG } from "../../agent/base/log.ts";
-import { VirtualClock } from "../../test/support/virtual-clock.ts";
-import { RETURN_MS } from "../push/host-addresses.ts";
-import { type Claimant, type Holder, SEAT_KEPT_MS, Seats } from "../push/seats.ts";
+import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
+import { RETURN_MS } from "../controllers/host-addresses.ts";
+import { type Claimant, type Holder, SEAT_KEPT_MS, Seats } from "../push/clone-detector.ts";
 import { COPY_SHOWS_MS, senderOfReport } from "./report-sender.ts";
 
 const BRIDGE = "172.17.0.1";

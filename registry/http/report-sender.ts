@@ -1,9 +1,9 @@
 // Decides whether a report with a host's certificate comes from that host, or perhaps from a copy of its machine (record 43).
 // A copy can report before its session exposes it, from another of its addresses, or to another server. So the sender must show a link to the host.
 import type { Clock, Timers } from "../../agent/base/clock.ts";
-import { ipFamily } from "../../agent/base/ip-text.ts";
-import { RETURN_MS } from "../push/host-addresses.ts";
-import type { Claimant, Seats } from "../push/seats.ts";
+import { ipFamily } from "../../agent/base/net/ip-text.ts";
+import { RETURN_MS } from "../controllers/host-addresses.ts";
+import type { Claimant, Seats } from "../push/clone-detector.ts";
 import type { HostRecord } from "../store/store.ts";
 
 /** A copied machine usually opens its session within this time after its first report. */

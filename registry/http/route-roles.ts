@@ -1,8 +1,8 @@
 // The role that each route of the operator API needs. A route that this table does not name is for admins only.
-// registry/roles.test.ts tries every route with every role.
+// registry/tests/roles.test.ts tries every route with every role.
 import type { Context } from "hono";
 import { matchedRoutes } from "hono/route";
-import { isAdmin, type Role, tappedBy, writtenBy } from "../../agent/api/roles.ts";
+import { isAdmin, type Role, tappedBy, writtenBy } from "../../agent/api/operator/roles.ts";
 
 /** `write`: a writer of any namespace. The route must then check each resource with writerCheck().
  *  `tap`: a tap role of any namespace. The route must then check the target with mayTap(). */

@@ -2,10 +2,10 @@
 import type { IncomingMessage } from "node:http";
 import type { TLSSocket } from "node:tls";
 import { type WebSocket, WebSocketServer } from "ws";
-import { ADDRESSES_HEADER, ADDRESSES_MAX, type ApiError } from "../../agent/api/session.ts";
+import { ADDRESSES_HEADER, ADDRESSES_MAX, type ApiError } from "../../agent/api/session/session.ts";
 import type { Clock, Timers } from "../../agent/base/clock.ts";
-import { ipFamily } from "../../agent/base/ip-text.ts";
 import type { Log } from "../../agent/base/log.ts";
+import { ipFamily } from "../../agent/base/net/ip-text.ts";
 import { AGENT_MESSAGE_BYTES_MAX } from "../push/agent-messages.ts";
 import type { AgentPeer, AgentSession, SessionSocket } from "../push/agent-session.ts";
 import type { Hub } from "../push/hub.ts";

@@ -1,10 +1,10 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
-import { type CertificateResponse, METRICS_SERVER_NAME } from "../../agent/api/session.ts";
-import { hostIdentity } from "../../agent/api/spiffe.ts";
+import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
+import { type CertificateResponse, METRICS_SERVER_NAME } from "../../agent/api/session/session.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
-import { addressBlocks } from "../../agent/policy/address-block.ts";
-import { ReportingMesh, TRUST_DOMAIN } from "../../test/support/reporting-mesh.ts";
+import { addressBlocks } from "../../agent/policy/match/address-block.ts";
+import { ReportingMesh, TRUST_DOMAIN } from "../../test/support/server/reporting-mesh.ts";
 import { ServerMeter } from "./server-meter.ts";
 import { type TargetGroup, targetsOf } from "./targets.ts";
 

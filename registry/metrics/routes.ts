@@ -1,19 +1,19 @@
 // What Prometheus asks a config server: its metrics, and the list of agents. Both need an operator token with the role `read`.
 import { X509Certificate } from "node:crypto";
 import { Hono } from "hono";
-import { ISTIO_METRICS_PATH, METRICS_PORT } from "../../agent/api/admin.ts";
-import { processFamilies } from "../../agent/observe/process-metrics.ts";
+import { ISTIO_METRICS_PATH, METRICS_PORT } from "../../agent/api/session/admin.ts";
+import { processFamilies } from "../../agent/observe/metrics/process-metrics.ts";
 import {
   type Family,
   familyOf,
   PROMETHEUS_TEXT,
   prometheusPieces,
-} from "../../agent/observe/prometheus.ts";
-import { addressBlocks, isBlock } from "../../agent/policy/address-block.ts";
+} from "../../agent/observe/metrics/prometheus.ts";
+import { addressBlocks, isBlock } from "../../agent/policy/match/address-block.ts";
 import type { Issuer } from "../ca/issuer.ts";
 import type { SecretBook } from "../credentials/kept-secrets.ts";
-import { refuse } from "../http/answers.ts";
-import { type DoorDeps, type OperatorEnv, onlyOperators } from "../http/only-operators.ts";
+import { refuse } from "../http/errors.ts";
+import { type DoorDeps, type OperatorEnv, onlyOperators } from "../http/require-operator.ts";
 import type { Hub } from "../push/hub.ts";
 import type { ServerMeter } from "./server-meter.ts";
 import { targetsOf } from "./targets.ts";

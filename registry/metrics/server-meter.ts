@@ -1,6 +1,6 @@
 // The counters of a config server. They have istiod's names where they mean the same, so Istio's control plane dashboard works.
-import { type Family, sumFamilies } from "../../agent/observe/prometheus.ts";
-import { type SeriesAnnouncement, SeriesTable } from "../../agent/observe/series.ts";
+import { type Family, sumFamilies } from "../../agent/observe/metrics/prometheus.ts";
+import { type SeriesAnnouncement, SeriesTable } from "../../agent/observe/metrics/series.ts";
 import type { IssueRefusal } from "../ca/issuer.ts";
 import type { PushMeter } from "../push/agent-session.ts";
 

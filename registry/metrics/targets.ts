@@ -1,7 +1,7 @@
 // Prometheus' HTTP service discovery (prometheus.io/docs/prometheus/latest/http_sd): one target for each member host.
 // The list comes from the store alone. So all servers give the same list, a dead host stays in it, and no host can name a third party.
-import { isIpv6Text } from "../../agent/base/ip-text.ts";
-import type { AddressBlocks } from "../../agent/policy/address-block.ts";
+import { isIpv6Text } from "../../agent/base/net/ip-text.ts";
+import type { AddressBlocks } from "../../agent/policy/match/address-block.ts";
 import type { HostRecord } from "../store/store.ts";
 
 export interface TargetGroup {

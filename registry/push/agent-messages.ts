@@ -1,7 +1,7 @@
 // What an agent says over its session, parsed once at the door: JSON of bounded size, nothing unknown, nothing coerced.
 
 import * as z from "zod";
-import type { AgentMessage } from "../../agent/api/session.ts";
+import type { AgentMessage } from "../../agent/api/session/session.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { decisionReply } from "./decision-message.ts";
 import { edgeReport } from "./edge-message.ts";

@@ -4,37 +4,37 @@
 //                                                |                      ^
 //                                                +--offer--> sending ---+          any --silence, nonsense, replaced--> closed
 //
-// Until it is admitted it speaks for nobody: another machine may have the same certificate (seats.ts).
+// Until it is admitted it speaks for nobody: another machine may have the same certificate (clone-detector.ts).
 // Only one version is under way at a time: what is published meanwhile is sent when the agent has answered, the newest only.
 // A version that does not concern the host is not sent, and counts as acknowledged.
 // Messages are sent one after the other, each when the socket has taken the last, so a slow agent holds at most one.
 
-import { SPEAKS_CREDENTIALS } from "../../agent/api/credentials.ts";
-import { type DecisionAnswer, SPEAKS_DECISIONS } from "../../agent/api/decisions.ts";
-import type { EdgeReport } from "../../agent/api/edges.ts";
-import { type HostReport, SPEAKS_REPORTS } from "../../agent/api/host-report.ts";
-import type { Recall } from "../../agent/api/recordings.ts";
-import type { RolloutReport } from "../../agent/api/rollout-status.ts";
-import { type ServerList, SPEAKS_SERVERS } from "../../agent/api/server-list.ts";
-import type { AgentMessage, ServerMessage } from "../../agent/api/session.ts";
-import { COPY_CLOSE_CODE, NOT_ENTITLED_CLOSE_CODE } from "../../agent/api/session.ts";
+import type { RolloutReport } from "../../agent/api/ironmesh/rollout-status.ts";
+import { SPEAKS_CREDENTIALS } from "../../agent/api/session/credentials.ts";
+import { type DecisionAnswer, SPEAKS_DECISIONS } from "../../agent/api/session/decisions.ts";
+import type { EdgeReport } from "../../agent/api/session/edges.ts";
+import { type HostReport, SPEAKS_REPORTS } from "../../agent/api/session/host-report.ts";
+import type { Recall } from "../../agent/api/session/recordings.ts";
+import { type ServerList, SPEAKS_SERVERS } from "../../agent/api/session/server-list.ts";
+import type { AgentMessage, ServerMessage } from "../../agent/api/session/session.ts";
+import { COPY_CLOSE_CODE, NOT_ENTITLED_CLOSE_CODE } from "../../agent/api/session/session.ts";
 import {
   SPEAKS_UPGRADES,
   type UpgradeOrder,
   type UpgradeReport,
-} from "../../agent/api/upgrades.ts";
-import { SPEAKS_WATCHES, type Watch, type WatchAnswer } from "../../agent/api/watches.ts";
+} from "../../agent/api/session/upgrades.ts";
+import { SPEAKS_WATCHES, type Watch, type WatchAnswer } from "../../agent/api/session/watches.ts";
 import type { Timer, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, type Result } from "../../agent/base/result.ts";
+import type { Edit, HostView } from "../model/host-view.ts";
+import type { Publication } from "../model/units.ts";
 import type { HostRecord, Position, SealedSecret } from "../store/store.ts";
 import { parseAgentMessage } from "./agent-messages.ts";
-import { AgentQuestions, type DecisionFound } from "./agent-questions.ts";
-import { AgentRest } from "./agent-rest.ts";
 import { CredentialOffer } from "./credential-offer.ts";
 import type { GossipPool, MemberFeed } from "./gossip-pool.ts";
-import type { Edit, HostView } from "./host-view.ts";
-import type { Publication } from "./units.ts";
+import { AgentQuestions, type DecisionFound } from "./pending-requests.ts";
+import { AgentRest } from "./push-throttle.ts";
 import { type FeedDeps, VersionFeed } from "./version-feed.ts";
 
 /** How long an agent may take to say hello. */
@@ -298,7 +298,7 @@ export class AgentSession {
 
   close(code: number, reason: string): void {
     if (this.#state === "closed") return;
-    // A copy comes back every few seconds, and was logged once (seats.ts).
+    // A copy comes back every few seconds, and was logged once (clone-detector.ts).
     const level = code === CLOSE.copy ? "debug" : "warn";
     const why = closeReason(reason);
     this.#deps.log[level]("agent session closed", { host: this.host, code, reason: why });

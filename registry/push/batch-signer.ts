@@ -1,6 +1,6 @@
 // One signature for all statements of one turn of the event loop: the server signs the root of their Merkle tree.
-import type { SignedBatch } from "../../agent/api/deltas.ts";
-import type { SignedManifest } from "../../agent/api/session.ts";
+import type { SignedBatch } from "../../agent/api/session/deltas.ts";
+import type { SignedManifest } from "../../agent/api/session/session.ts";
 import type { Clock } from "../../agent/base/clock.ts";
 import { type MerkleTree, merkleTree } from "../../agent/pki/merkle-tree.ts";
 

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
+import type { NeededSecret } from "../model/gateway-secrets.ts";
 import { CredentialOffer } from "./credential-offer.ts";
-import type { NeededSecret } from "./gateway-secrets.ts";
 
 const needed = (name: string, part: NeededSecret["part"]): NeededSecret => ({
   secret: { name: `credential/${name}`, sealed: name },

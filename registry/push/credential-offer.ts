@@ -1,14 +1,14 @@
 // What one agent was sent of the credentials that its host needs, so that it is sent again only when they change.
-import type { GivenChallenge, GivenCredential } from "../../agent/api/credentials.ts";
-import type { ServerMessage } from "../../agent/api/session.ts";
-import type { SealedSecret } from "../store/store.ts";
+import type { GivenChallenge, GivenCredential } from "../../agent/api/session/credentials.ts";
+import type { ServerMessage } from "../../agent/api/session/session.ts";
 import {
   type CredentialPart,
   credentialOf,
   type NeededSecret,
   tokenOf,
-} from "./gateway-secrets.ts";
-import { sha256Hex } from "./units.ts";
+} from "../model/gateway-secrets.ts";
+import { sha256Hex } from "../model/units.ts";
+import type { SealedSecret } from "../store/store.ts";
 
 /** Below MESSAGE_BYTES_MAX with the largest credential on top. */
 const MESSAGE_CHARS = 1_048_576;

@@ -7,7 +7,7 @@ import {
   SHOWN_PATTERNS_MAX,
   SHOWN_POLICIES_MAX,
   SHOWN_RULES_MAX,
-} from "../../agent/api/explain.ts";
+} from "../../agent/api/session/explain.ts";
 
 const NOTES_MAX = 64;
 
@@ -42,7 +42,7 @@ const step = z.strictObject({
   rulesOmitted: count,
 });
 
-/** Edits are the server's own word (find-decision.ts): an agent's are not read. They hold any JSON, so to check them could cost any time. */
+/** Edits are the server's own word (registry/diagnose/find-decision.ts): an agent's are not read. They hold any JSON, so to check them could cost any time. */
 const changes = z
   .array(z.unknown())
   .max(CHANGES_MAX)

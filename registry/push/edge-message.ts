@@ -5,7 +5,7 @@ import {
   EDGES_FORMAT,
   EDGES_PER_REPORT_MAX,
   HISTOGRAM_BOUNDS,
-} from "../../agent/api/edges.ts";
+} from "../../agent/api/session/edges.ts";
 
 /** A report may cover this much at most: an agent that was stopped for longer tells less, not more. */
 export const REPORT_OVER_MAX_MS = 60_000;

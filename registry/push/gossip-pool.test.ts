@@ -1,11 +1,11 @@
 import { beforeEach, expect, test } from "bun:test";
-import { GOSSIP_PORT, SERVER_GOSSIP_PORT, SPEAKS_GOSSIP } from "../../agent/api/gossip.ts";
 import { NETWORK } from "../../agent/api/networks.ts";
-import type { ServerMessage } from "../../agent/api/session.ts";
+import { GOSSIP_PORT, SERVER_GOSSIP_PORT, SPEAKS_GOSSIP } from "../../agent/api/session/gossip.ts";
+import type { ServerMessage } from "../../agent/api/session/session.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
-import { VirtualClock } from "../../test/support/virtual-clock.ts";
+import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
+import { HostNetworks } from "../model/network-gateways.ts";
 import { COALESCE_MS, Hub } from "./hub.ts";
-import { HostNetworks } from "./network-gateways.ts";
 
 const host = (name: string, address?: string) => ({
   name,

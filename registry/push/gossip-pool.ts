@@ -9,10 +9,11 @@ import {
   SERVER_GOSSIP_PORT,
   SERVER_MEMBER,
   SPEAKS_GOSSIP,
-} from "../../agent/api/gossip.ts";
-import type { ServerMessage } from "../../agent/api/session.ts";
+} from "../../agent/api/session/gossip.ts";
+import type { ServerMessage } from "../../agent/api/session/session.ts";
 import type { Timer, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
+import { HostNetworks } from "../model/network-gateways.ts";
 import {
   type ListedHost,
   type MemberList,
@@ -21,7 +22,6 @@ import {
   POOLED_HOSTS_MAX,
   tagOf,
 } from "./member-lists.ts";
-import { HostNetworks } from "./network-gateways.ts";
 
 /** Returns the message that makes one session's agent current, and counts it as sent. Undefined: none is due. */
 export type MemberFeed = () => ServerMessage | undefined;

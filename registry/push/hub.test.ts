@@ -1,11 +1,15 @@
 import { beforeEach, expect, test } from "bun:test";
-import { ANSWERS_PER_EDGE_MAX, EDGES_FORMAT, type EdgeReport } from "../../agent/api/edges.ts";
-import { COPY_CLOSE_CODE, type ServerMessage } from "../../agent/api/session.ts";
+import {
+  ANSWERS_PER_EDGE_MAX,
+  EDGES_FORMAT,
+  type EdgeReport,
+} from "../../agent/api/session/edges.ts";
+import { COPY_CLOSE_CODE, type ServerMessage } from "../../agent/api/session/session.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
-import { sample } from "../../test/support/reporting-mesh.ts";
-import { VirtualClock } from "../../test/support/virtual-clock.ts";
+import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
+import { sample } from "../../test/support/server/reporting-mesh.ts";
+import { Publication, sha256Hex } from "../model/units.ts";
 import { NACK_REASONS_MAX } from "./agent-messages.ts";
-import { REST_MAX_MS } from "./agent-rest.ts";
 import {
   type AgentSession,
   ANSWER_TIMEOUT_MS,
@@ -13,7 +17,7 @@ import {
   HELLO_TIMEOUT_MS,
 } from "./agent-session.ts";
 import { COALESCE_MS, HANDED_OVER_MS, Hub } from "./hub.ts";
-import { Publication, sha256Hex } from "./units.ts";
+import { REST_MAX_MS } from "./push-throttle.ts";
 
 /** A socket that takes everything, or nothing until told. */
 class TestSocket {

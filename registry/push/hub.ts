@@ -1,19 +1,24 @@
 // All connected agents and the newest version. A lone change is pushed at once. Each push is followed by a pause that grows with its cost,
 // and all changes within the pause share the next push. Agents that read no deltas are costly, so they have their own pace.
 
-import type { EdgeReport } from "../../agent/api/edges.ts";
-import type { Recall } from "../../agent/api/recordings.ts";
-import type { RolloutReport } from "../../agent/api/rollout-status.ts";
-import type { ServerList } from "../../agent/api/server-list.ts";
-import { copyReason, type ResourceDocument } from "../../agent/api/session.ts";
-import { NOT_CONNECTED, type UpgradeOrder, type UpgradeReport } from "../../agent/api/upgrades.ts";
-import type { Watch, WatchAnswer } from "../../agent/api/watches.ts";
-import { type Budget, Budgets } from "../../agent/base/budgets.ts";
+import type { RolloutReport } from "../../agent/api/ironmesh/rollout-status.ts";
+import type { EdgeReport } from "../../agent/api/session/edges.ts";
+import type { Recall } from "../../agent/api/session/recordings.ts";
+import type { ServerList } from "../../agent/api/session/server-list.ts";
+import { copyReason, type ResourceDocument } from "../../agent/api/session/session.ts";
+import {
+  NOT_CONNECTED,
+  type UpgradeOrder,
+  type UpgradeReport,
+} from "../../agent/api/session/upgrades.ts";
+import type { Watch, WatchAnswer } from "../../agent/api/session/watches.ts";
 import type { Clock, Timers } from "../../agent/base/clock.ts";
+import { type Budget, Budgets } from "../../agent/base/keyed-rate-limiter.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, type Result } from "../../agent/base/result.ts";
+import { HostForms } from "../model/host-capabilities.ts";
+import type { Publication } from "../model/units.ts";
 import type { HostRecord, Position, SealedSecret } from "../store/store.ts";
-import type { DecisionFound } from "./agent-questions.ts";
 import {
   type AgentPeer,
   AgentSession,
@@ -22,11 +27,10 @@ import {
   type SessionSocket,
 } from "./agent-session.ts";
 import { BatchSigner, type ManifestSigner } from "./batch-signer.ts";
+import { type Claimant, Seats, type Verdict } from "./clone-detector.ts";
+import { Pacer } from "./debouncer.ts";
 import { GossipPool } from "./gossip-pool.ts";
-import { HostForms } from "./host-forms.ts";
-import { Pacer } from "./pacer.ts";
-import { type Claimant, Seats, type Verdict } from "./seats.ts";
-import type { Publication } from "./units.ts";
+import type { DecisionFound } from "./pending-requests.ts";
 
 /** The shortest pause between two pushes. */
 export const COALESCE_MS = 10;
@@ -110,7 +114,7 @@ export class Hub {
     return this.#latest;
   }
 
-  /** One session per host; seats.ts decides whose. Undefined: the hub is full. */
+  /** One session per host; clone-detector.ts decides whose. Undefined: the hub is full. */
   connect(who: AgentPeer, socket: SessionSocket): AgentSession | undefined {
     if (this.#sessions.size + this.#waiting.size >= SESSIONS_MAX) return undefined;
     const session: AgentSession = new AgentSession(who, {

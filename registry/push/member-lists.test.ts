@@ -3,12 +3,12 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { SERVER_MEMBER, SPEAKS_GOSSIP, speaksMembers } from "../../agent/api/gossip.ts";
+import { SERVER_MEMBER, SPEAKS_GOSSIP, speaksMembers } from "../../agent/api/session/gossip.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
-import { PoolList } from "../../agent/control/pool-list.ts";
-import { parseServerMessage } from "../../agent/control/server-messages.ts";
-import { VirtualClock } from "../../test/support/virtual-clock.ts";
+import { PoolList } from "../../agent/control/gossip/member-list.ts";
+import { parseServerMessage } from "../../agent/control/session/server-messages.ts";
+import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { GossipPool, type MemberFeed } from "./gossip-pool.ts";
 import { type ListedHost, POOLED_HOSTS_MAX } from "./member-lists.ts";
 

@@ -1,6 +1,6 @@
 // Member lists, named by the hash of their content, and the differences between recent ones. All sessions share these values.
 import { createHash } from "node:crypto";
-import { GOSSIP_MEMBERS_MAX, type MemberChange } from "../../agent/api/gossip.ts";
+import { GOSSIP_MEMBERS_MAX, type MemberChange } from "../../agent/api/session/gossip.ts";
 import type { HostRecord } from "../store/store.ts";
 
 export type ListedHost = Pick<HostRecord, "name" | "addresses" | "memberSinceMs">;

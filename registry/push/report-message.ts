@@ -4,7 +4,7 @@ import {
   REPORT_CERTIFICATES_MAX,
   REPORT_PROBLEMS_MAX,
   REPORT_TEXT_CHARS_MAX,
-} from "../../agent/api/host-report.ts";
+} from "../../agent/api/session/host-report.ts";
 
 /** Also keeps a time within the range of a Date. */
 const amount = z.number().min(0).max(1e15);

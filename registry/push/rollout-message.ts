@@ -1,7 +1,7 @@
 // The form of a host's word on rollouts: every text, list and number bounded, nothing unknown.
 import * as z from "zod";
-import { ROLLOUTS_PER_REPORT_MAX } from "../../agent/api/rollout-status.ts";
-import { GROUP_SIZE } from "../../agent/policy/judge.ts";
+import { ROLLOUTS_PER_REPORT_MAX } from "../../agent/api/ironmesh/rollout-status.ts";
+import { GROUP_SIZE } from "../../agent/policy/canary-analysis.ts";
 
 /** Counters of agents have 32 bits. */
 const group = z

@@ -1,6 +1,6 @@
 // The form of an agent's answer to an upgrade order. Unknown fields are dropped, because the agent on trial may be newer than the server.
 import * as z from "zod";
-import { isBuildName, UPGRADE_TEXT_CHARS_MAX } from "../../agent/api/upgrades.ts";
+import { isBuildName, UPGRADE_TEXT_CHARS_MAX } from "../../agent/api/session/upgrades.ts";
 
 export const buildName = z.string().refine(isBuildName, "must be the name of a build");
 const text = z.string().max(UPGRADE_TEXT_CHARS_MAX);

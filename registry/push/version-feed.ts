@@ -1,13 +1,13 @@
 // What one agent holds, and the messages that bring it to a version: a delta, or units and a flat manifest for an older agent.
 // The base is the version that the agent acknowledged last, or else the list of its hello. A refused version is never a base.
-import { SPEAKS_CHUNKS, SPEAKS_DELTAS } from "../../agent/api/deltas.ts";
-import type { ServerMessage } from "../../agent/api/session.ts";
+import { SPEAKS_CHUNKS, SPEAKS_DELTAS } from "../../agent/api/session/deltas.ts";
+import type { ServerMessage } from "../../agent/api/session/session.ts";
 import type { Clock } from "../../agent/base/clock.ts";
 import { chunksOf, versionLeaf } from "../../agent/pki/version-digest.ts";
+import { type Edit, HostView } from "../model/host-view.ts";
+import { batches, unitBatches } from "../model/unit-packs.ts";
 import type { Position } from "../store/store.ts";
 import type { BatchSigner, ManifestSigner } from "./batch-signer.ts";
-import { type Edit, HostView } from "./host-view.ts";
-import { batches, unitBatches } from "./unit-packs.ts";
 
 /** Of the packs in one message. A slow agent holds one message in the server's memory. */
 const PACKS_CHARS_MAX = 65_536;

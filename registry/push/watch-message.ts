@@ -1,7 +1,7 @@
-// An agent's answer to a watch (agent/api/watches.ts), bounded at the door.
+// An agent's answer to a watch (agent/api/session/watches.ts), bounded at the door.
 import * as z from "zod";
-import { WATCH_CHARS_MAX, WATCH_RATE_MAX } from "../../agent/api/watches.ts";
-import { type AccessRecord, LINE_BYTES_MAX } from "../../agent/base/logged-call.ts";
+import { WATCH_CHARS_MAX, WATCH_RATE_MAX } from "../../agent/api/session/watches.ts";
+import { type AccessRecord, LINE_BYTES_MAX } from "../../agent/base/format/logged-call.ts";
 
 export const watchReply = z.strictObject({
   type: z.literal("watch"),

@@ -1,7 +1,7 @@
 // Kubernetes' Services and EndpointSlices in the mesh's terms. Pure. A Service has the ports that callers use; its slices have the
 // addresses and target ports, joined by the port's name. https://kubernetes.io/docs/concepts/services-networking/endpoint-slices/
 import * as z from "zod";
-import type { DiscoveredEndpoint, DiscoveredService } from "../../agent/api/discovered.ts";
+import type { DiscoveredEndpoint, DiscoveredService } from "../../agent/api/operator/discovered.ts";
 import type { Part } from "./source.ts";
 import { describePort, validLabels } from "./task-services.ts";
 

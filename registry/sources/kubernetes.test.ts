@@ -1,4 +1,4 @@
-// What a real API server does only by chance. test/e2e/kubernetes.test.ts follows a real one.
+// What a real API server does only by chance. test/e2e/platforms/kubernetes.test.ts follows a real one.
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
@@ -6,8 +6,8 @@ import type { AddressInfo } from "node:net";
 import { tmpdir } from "node:os";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
-import { systemClock, systemTimers } from "../../agent/os/clock.ts";
-import { eventually } from "../../test/support/hosts.ts";
+import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
+import { eventually } from "../../test/support/hosts/hosts.ts";
 import { kubernetesSource } from "./kubernetes.ts";
 import { endpointSlice, kubernetesService, partOfCluster } from "./kubernetes-services.ts";
 import type { Part } from "./source.ts";

@@ -7,7 +7,7 @@ import {
   type TestTask,
   taskOf,
   wire,
-} from "../../test/support/mesos-messages.ts";
+} from "../../test/support/server/mesos-messages.ts";
 import { MesosCluster } from "./mesos-cluster.ts";
 import { mesosEvent } from "./mesos-messages.ts";
 import type { Part } from "./source.ts";

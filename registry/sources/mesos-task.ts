@@ -1,6 +1,6 @@
 // One Mesos task in the mesh's terms: its ports, labels, readiness and container. Pure. Marathon's conventions count: its app labels
 // are the task's labels, and its port labels `network-scope`, `network-name` and `VIP_n` are on the discovery ports.
-import { isCgroupPath } from "../../agent/base/cgroup-path.ts";
+import { isCgroupPath } from "../../agent/base/net/cgroup-path.ts";
 import type { ContainerId, MesosLabels, MesosStatus, MesosTask } from "./mesos-messages.ts";
 import type { Task } from "./source.ts";
 import {

@@ -1,6 +1,6 @@
 // Follows the leading Mesos master by SUBSCRIBE of the operator API v1
 // (https://mesos.apache.org/documentation/latest/operator-http-api/). Each subscription begins with a complete snapshot.
-import { durationMs } from "../../agent/api/duration.ts";
+import { durationMs } from "../../agent/api/schema/duration.ts";
 import { MesosCluster } from "./mesos-cluster.ts";
 import { mesosEvent, tasksAnswer } from "./mesos-messages.ts";
 import {

@@ -1,9 +1,9 @@
 // The fields that we read of Nomad's HTTP API, and one allocation in the mesh's terms. Pure.
 // https://developer.hashicorp.com/nomad/api-docs/allocations
 import * as z from "zod";
-import type { TaskProcesses } from "../../agent/api/discovered.ts";
-import { CGROUPS_MAX, isCgroupPath } from "../../agent/base/cgroup-path.ts";
-import { isContainerName } from "../../agent/base/containers-line.ts";
+import type { TaskProcesses } from "../../agent/api/operator/discovered.ts";
+import { CGROUPS_MAX, isCgroupPath } from "../../agent/base/net/cgroup-path.ts";
+import { isContainerName } from "../../agent/base/net/containers-line.ts";
 import { addressForOthers } from "../catalog/addresses.ts";
 import type { Task } from "./source.ts";
 import {

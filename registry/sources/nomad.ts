@@ -1,7 +1,7 @@
 // Follows Nomad's allocations by blocking queries, one for each namespace (https://developer.hashicorp.com/nomad/api-docs#blocking-queries).
 // It names each namespace, because `namespace=*` hides what a token may not read, where a named one answers 403.
 import * as z from "zod";
-import { durationMs } from "../../agent/api/duration.ts";
+import { durationMs } from "../../agent/api/schema/duration.ts";
 import {
   allocationDetail,
   allocationStubs,

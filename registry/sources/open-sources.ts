@@ -1,5 +1,5 @@
 // Makes the sources that the server's options describe.
-import { REGISTRY_SOURCE } from "../../agent/api/discovered.ts";
+import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
 import type { ConsulAccess } from "../store/open-consul.ts";
 import { consulSource } from "./consul.ts";
 import { kubernetesSource } from "./kubernetes.ts";

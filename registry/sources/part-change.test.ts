@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import type { DiscoveredService } from "../../agent/api/discovered.ts";
+import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
 import { EmbeddedCatalog } from "../catalog/embedded.ts";
 import { REUSE_AFTER_MS, type Reservation } from "../catalog/virtual-addresses.ts";
 import { ALL_SERVICES_MAX, changeOfPart, SOURCE_ENDPOINTS_MAX, TASKS_MAX } from "./part-change.ts";

@@ -8,9 +8,9 @@ import {
   serviceKey,
   sourceOf,
   taskKey,
-} from "../../agent/api/discovered.ts";
+} from "../../agent/api/operator/discovered.ts";
 import { canonicalJson, readTaskWorkload } from "../../agent/api/resource.ts";
-import { SYSTEM_NAMESPACE } from "../../agent/api/spiffe.ts";
+import { SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
 import { addressForOthers } from "../catalog/addresses.ts";
 import { DISCOVERED_PORTS_MAX } from "../catalog/discovered.ts";
 import { serviceHostOf } from "../catalog/draft.ts";

@@ -1,5 +1,5 @@
-// The interface between the mesh and a platform. A source only reads its platform; the keeper (keeper.ts) stores what it reports.
-import type { DiscoveredService, DiscoveredTask } from "../../agent/api/discovered.ts";
+// The interface between the mesh and a platform. A source only reads its platform; the keeper (runner.ts) stores what it reports.
+import type { DiscoveredService, DiscoveredTask } from "../../agent/api/operator/discovered.ts";
 import type { Clock, Random, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 

@@ -1,7 +1,7 @@
 // The file behind `meshctl server --sources`: which platforms the server follows. It is a file and no resource, because it names
 // credentials on the server's disk and addresses that the server dials. docs/platforms.md describes the fields.
 import * as z from "zod";
-import { REGISTRY_SOURCE } from "../../agent/api/discovered.ts";
+import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
 import {
   across,
   dnsLabel,
@@ -10,8 +10,8 @@ import {
   filledList,
   list,
   nonEmpty,
-} from "../../agent/api/schema-parts.ts";
-import { isCgroupPath } from "../../agent/base/cgroup-path.ts";
+} from "../../agent/api/schema/schema-parts.ts";
+import { isCgroupPath } from "../../agent/base/net/cgroup-path.ts";
 import { parseYamlFile, readBounded } from "./yaml-file.ts";
 
 const SOURCES_MAX = 32;

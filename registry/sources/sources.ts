@@ -1,10 +1,10 @@
 // All sources of one server, and their state for `meshctl status`.
-import { REGISTRY_SOURCE, sourceOf } from "../../agent/api/discovered.ts";
-import type { SourceStatus } from "../../agent/api/operator-api.ts";
+import { REGISTRY_SOURCE, sourceOf } from "../../agent/api/operator/discovered.ts";
+import type { SourceStatus } from "../../agent/api/operator/operator-api.ts";
 import type { ConsulAccess } from "../store/open-consul.ts";
 import type { MeshState } from "../store/store.ts";
-import { type KeeperDeps, SourceKeeper } from "./keeper.ts";
 import { changeOfPart, storedPart } from "./part-change.ts";
+import { type KeeperDeps, SourceKeeper } from "./runner.ts";
 import type { SourcesFile } from "./sources-file.ts";
 
 export class Sources {

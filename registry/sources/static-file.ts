@@ -1,8 +1,8 @@
 // Services from a file on the server, for inventories that another program writes. The file is polled, which also follows renames and
 // swapped links. A file that is missing, empty or invalid changes nothing; `services: []` removes all services.
 import * as z from "zod";
-import type { DiscoveredService } from "../../agent/api/discovered.ts";
-import { portProtocolName, saysUdp } from "../../agent/api/port-protocol.ts";
+import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
+import { portProtocolName, saysUdp } from "../../agent/api/schema/port-protocol.ts";
 import {
   across,
   dnsLabel,
@@ -12,7 +12,7 @@ import {
   labels,
   list,
   port,
-} from "../../agent/api/schema-parts.ts";
+} from "../../agent/api/schema/schema-parts.ts";
 import { pause, type Source, type SourceDeps } from "./source.ts";
 import { parseYamlFile, readBounded } from "./yaml-file.ts";
 

@@ -4,7 +4,7 @@ import type {
   DiscoveredEndpoint,
   DiscoveredPort,
   DiscoveredService,
-} from "../../agent/api/discovered.ts";
+} from "../../agent/api/operator/discovered.ts";
 import type { Part, Task } from "./source.ts";
 
 /** A service without tasks keeps its name this long, so that a restart does not make clients cache NXDOMAIN. */

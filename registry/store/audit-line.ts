@@ -1,7 +1,7 @@
 // The stored text of an audit record: its sentence, and on a second line its changed fields as JSON. One text keeps both stores' formats
 // as they were, so an older server still reads and shows the record.
 import * as z from "zod";
-import type { AuditRecord, FieldChange } from "../../agent/api/audit.ts";
+import type { AuditRecord, FieldChange } from "../../agent/api/operator/audit.ts";
 
 /** The changed fields begin with this text. */
 export const CHANGES_START = '\n[{"path":';

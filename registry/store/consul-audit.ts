@@ -3,7 +3,7 @@
 // An operator's record has a copy under a second prefix, which churn of hosts and tasks cannot evict. Older servers ignore the copies.
 // The resources that are kept for undo have a third prefix, so that no read of the audit loads them.
 import * as z from "zod";
-import { isWanted } from "../../agent/api/audit.ts";
+import { isWanted } from "../../agent/api/operator/audit.ts";
 import {
   type ConsulClient,
   type KvOperation,

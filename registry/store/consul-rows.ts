@@ -1,5 +1,9 @@
 // What a write means in rows of the tables that consul-pages.ts keeps. Pure.
-import { type DiscoveredService, serviceKey, taskKey } from "../../agent/api/discovered.ts";
+import {
+  type DiscoveredService,
+  serviceKey,
+  taskKey,
+} from "../../agent/api/operator/discovered.ts";
 import type { RowChange } from "./consul-pages.ts";
 import type { MeshTables } from "./consul-tables.ts";
 import {

@@ -1,5 +1,5 @@
 // The rows of all buckets as the store's interface hands them out, in the order the embedded store has.
-import type { DiscoveredService, DiscoveredTask } from "../../agent/api/discovered.ts";
+import type { DiscoveredService, DiscoveredTask } from "../../agent/api/operator/discovered.ts";
 import type { Bucket } from "./consul-pages.ts";
 import type {
   Allocation,

@@ -4,9 +4,9 @@ import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { SILENT_LOG } from "../../agent/base/log.ts";
-import { systemClock, systemTimers } from "../../agent/os/clock.ts";
-import { ask } from "../../test/support/config-server-client.ts";
-import { TestConsul } from "../../test/support/consul.ts";
+import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
+import { ask } from "../../test/support/server/config-server-client.ts";
+import { TestConsul } from "../../test/support/server/consul.ts";
 import { migrateServer } from "../main.ts";
 import { type Registry, startRegistry } from "../registry.ts";
 

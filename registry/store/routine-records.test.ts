@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { LOCAL_OPERATOR } from "../http/only-operators.ts";
+import { LOCAL_OPERATOR } from "../http/require-operator.ts";
 import { isRoutine } from "./routine-records.ts";
 
 test.each([

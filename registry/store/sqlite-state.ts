@@ -6,7 +6,7 @@ import {
   type DiscoveredTask,
   serviceKey,
   taskKey,
-} from "../../agent/api/discovered.ts";
+} from "../../agent/api/operator/discovered.ts";
 import { withRows } from "./sorted-rows.ts";
 import {
   type Allocation,

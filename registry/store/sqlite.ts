@@ -2,7 +2,7 @@
 // opens it at a time: EXCLUSIVE locking makes a second server fail at start instead of disagreeing later.
 // node:sqlite is in Bun and Deno alike.
 import { DatabaseSync, type SQLInputValue, type StatementSync } from "node:sqlite";
-import { serviceKey, taskKey } from "../../agent/api/discovered.ts";
+import { serviceKey, taskKey } from "../../agent/api/operator/discovered.ts";
 import { assert } from "../../agent/base/assert.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { CHANGES_START, readAuditLine } from "./audit-line.ts";

@@ -2,13 +2,13 @@
 // both to it. One write is one transaction. A write names the version it was computed from, so that
 // several servers over one store never lose each other's changes: on `conflict`, read again and compute again.
 
-import type { StepChecks, StepContent, StepPhase } from "../../agent/api/adoption.ts";
-import type { AuditFilter, AuditRecord } from "../../agent/api/audit.ts";
-import type { DiscoveredService, DiscoveredTask } from "../../agent/api/discovered.ts";
-import { matchesPattern } from "../../agent/api/join-token.ts";
-import type { TokenGroup } from "../../agent/api/operator-api.ts";
+import type { AuditFilter, AuditRecord } from "../../agent/api/operator/audit.ts";
+import type { DiscoveredService, DiscoveredTask } from "../../agent/api/operator/discovered.ts";
+import type { TokenGroup } from "../../agent/api/operator/operator-api.ts";
 import { groupOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/session.ts";
+import type { StepChecks, StepContent, StepPhase } from "../../agent/api/session/adoption.ts";
+import { matchesPattern } from "../../agent/api/session/join-token.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 
 /** `epoch` rises when the whole was replaced, `version` with every change that agents can see. */
@@ -56,7 +56,7 @@ export interface HostRecord extends HostSettings {
   readonly addresses: readonly string[];
   /** True when an operator stated the addresses: then what is observed does not replace them. */
   readonly areAddressesPinned: boolean;
-  /** Where programs listen that are none of its workloads, as its agent sees them (base/place.ts); absent: nowhere. It only takes away from what the host has. */
+  /** Where programs listen that are none of its workloads, as its agent sees them (agent/base/net/listen-address.ts); absent: nowhere. It only takes away from what the host has. */
   readonly taken?: readonly string[];
   /** Workloads with a probe (`NAMESPACE/NAME`) whose apps are ready there, as its agent sees them; absent: none. */
   readonly ready?: readonly string[];
@@ -69,7 +69,7 @@ export interface HostRecord extends HostSettings {
   readonly step?: StepRecord;
 }
 
-/** See registry/push/adoption-steps.ts. */
+/** See registry/model/adoption-steps.ts. */
 export interface StepRecord {
   readonly id: string;
   /** The operator who started it. */
@@ -86,7 +86,7 @@ export interface StepRecord {
   /** Those of `put` that were stored when it began (refOf), and the version at that time. */
   readonly replaces: readonly string[];
   readonly version: number;
-  /** Wall clock. The server undoes it at `untilMs`; see registry/push/step-clock.ts. */
+  /** Wall clock. The server undoes it at `untilMs`; see registry/controllers/adopt-clock.ts. */
   readonly sinceMs: number;
   readonly untilMs: number;
   /** Callers' hosts that have recorded their answers, and that have compared them. */
@@ -232,7 +232,7 @@ export interface Commit extends DiscoveredChange {
   readonly who: string;
   readonly what: readonly string[];
   readonly atMs: number;
-  /** See registry/push/kept-edits.ts. The store keeps it apart from the audit, so that no read of the audit loads it. */
+  /** See registry/changes/undo-log.ts. The store keeps it apart from the audit, so that no read of the audit loads it. */
   readonly sealedEdits?: string | undefined;
 }
 

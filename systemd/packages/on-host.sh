@@ -75,7 +75,7 @@ linked_build() {
 # The next start of the agent runs the installed build, unless upgrades are held.
 unpin() {
   [ ! -e "$hold" ] && [ "$(linked_build pinned)" != "$build" ] || return 0
-  # As in agent/control/build-switch.ts, an unproven build does not replace the previous one.
+  # As in agent/control/upgrade/build-switch.ts, an unproven build does not replace the previous one.
   if [ "$(linked_build pinned)" = "$(linked_build unproven)" ] && [ -e "$libexec/builds/$(linked_build previous)/meshctl" ]; then
     rm -f "$state/agent/build-pinned" || :
     return 0

@@ -5,30 +5,30 @@
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
-import { arrivalCase } from "./arrival-case.ts";
 import { buildBoth } from "./build.ts";
-import { changeCase } from "./change-case.ts";
-import { newConnectionsCase, smallTcpCase } from "./connection-cases.ts";
-import { consulCase } from "./consul-case.ts";
+import { arrivalCase } from "./cases/arrival-case.ts";
+import { changeCase } from "./cases/change-case.ts";
+import { newConnectionsCase, smallTcpCase } from "./cases/connection-cases.ts";
+import { consulCase } from "./cases/consul-case.ts";
+import { datagramCase } from "./cases/datagram-case.ts";
+import { DENO_PACE, underDeno } from "./cases/deno-case.ts";
+import { envoyPairCase } from "./cases/envoy-pair-case.ts";
+import { edgeCase } from "./cases/gateway-case.ts";
+import { http2Case } from "./cases/http2-cases.ts";
+import { connectionsCase, idleCase, startCase } from "./cases/idle-cases.ts";
+import { bulkCase, hopCase, type Pace, pairCase } from "./cases/load-cases.ts";
+import { RATE_CASES, ratesCase, youngCase } from "./cases/rate-cases.ts";
+import { refusedCase } from "./cases/refused-case.ts";
+import { scaleCase } from "./cases/scale-case.ts";
+import { steadyCase } from "./cases/steady-cases.ts";
+import { tracesCase } from "./cases/traces-case.ts";
 import { controlSectionOf } from "./control/figures.ts";
-import { datagramCase } from "./datagram-case.ts";
-import { DENO_PACE, underDeno } from "./deno-case.ts";
-import { edgeCase } from "./edge-case.ts";
-import { envoyPairCase } from "./envoy-pair-case.ts";
 import { addSite, down, OLD_SITE, up } from "./hosts.ts";
-import { http2Case } from "./http2-cases.ts";
-import { connectionsCase, idleCase, startCase } from "./idle-cases.ts";
-import { bulkCase, hopCase, type Pace, pairCase } from "./load-cases.ts";
+import { holdAlone } from "./lock.ts";
 import { BACKEND_UID, type Mesh, startMesh } from "./mesh.ts";
 import { page } from "./page.ts";
 import { type Peers, startBackend, startIperf, startPeers } from "./peers.ts";
-import { RATE_CASES, ratesCase, youngCase } from "./rate-cases.ts";
-import { refusedCase } from "./refused-case.ts";
-import { scaleCase } from "./scale-case.ts";
-import { holdAlone } from "./sole.ts";
-import { steadyCase } from "./steady-cases.ts";
 import { type Row, resultTable } from "./table.ts";
-import { tracesCase } from "./traces-case.ts";
 
 const { values } = parseArgs({
   options: {

@@ -1,8 +1,8 @@
 // docs/benchmarks.md: the figures, what they are figures of, and why what is missed is missed.
 import { execFileSync } from "node:child_process";
 import { loadavg } from "node:os";
-import { WARM_AGE_S } from "./at-rate.ts";
-import type { Pace } from "./load-cases.ts";
+import type { Pace } from "./cases/load-cases.ts";
+import { WARM_AGE_S } from "./programs/at-rate.ts";
 import {
   detailTable,
   machine,
@@ -30,8 +30,8 @@ ${machine()}
 - ${pace.rounds} rounds of ${pace.seconds} s a contender, one after the other in turns, after a round to warm up; medians of the rounds
 - clients (wrk, h2load, iperf3) and backends (nginx, iperf3) share one core, the proxies under test have the other; an mTLS pair shares it
 - HTTP/2 and gRPC are HTTP/2 on both sides of each proxy, by prior knowledge; nginx serves the pages, a small server of the benchmark's own
-  the calls (\`test/bench/grpc-server.ts\`). h2load gives its messages a length, which gRPC's clients do not
-- UDP: 16 flows of a client and an echo of the benchmark's own (\`test/bench/datagrams.ts\`, many datagrams a system call), 16 datagrams of each on
+  the calls (\`test/bench/programs/grpc-server.ts\`). h2load gives its messages a length, which gRPC's clients do not
+- UDP: 16 flows of a client and an echo of the benchmark's own (\`test/bench/programs/datagrams.ts\`, many datagrams a system call), 16 datagrams of each on
   their way; questions and answers are counted. Since 2026-11-27 the client sends by UDP_SEGMENT: sent one by one they cost its core more than they cost a proxy's. nginx relays by its stream module; ours keeps identity, policy and figures of each flow besides
 - consul is its own built-in proxy (\`consul connect proxy\`, one for each end of the pair, TLS 1.3 and P-256 by its CA): the same wrk and iperf3 through
   opaque TCP of ours and through it, at most five rounds
@@ -112,7 +112,7 @@ a profile); no way to half of haproxy's cost was found.`,
   [
     "HTTP/2 one hop",
     `The app answers a dozen requests with each of its writes; a nap lets several of those meet in one turn (decision 37). Our own code is 4 us of a request
-(\`test/bench/http2-cost.ts\`, decision 33), a third to a half of all.`,
+(\`test/bench/micro/http2-cost.ts\`, decision 33), a third to a half of all.`,
   ],
   [
     "agent at c256",
@@ -130,7 +130,7 @@ the machine's load in view. Naps of a busy thread (decision 37) lengthen it by a
   ],
   [
     "each of 5000 idle connections, plain",
-    `Stream and connection are two objects, 224 bytes together (test/bench/idle-cost.ts: 0.4 KB of anonymous memory each in a warm thread); the rest is code that became warm, shared by all.`,
+    `Stream and connection are two objects, 224 bytes together (test/bench/micro/idle-cost.ts: 0.4 KB of anonymous memory each in a warm thread); the rest is code that became warm, shared by all.`,
   ],
   [
     "each of 5000 idle connections, mTLS",

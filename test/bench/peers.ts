@@ -136,7 +136,7 @@ export const TCP_DEFAULTS = DEFAULTS.replace("mode http", "mode tcp").replace(
   "  http-reuse always",
   "",
 );
-/** Asked by connection-cases.ts how many handshakes there were. */
+/** Asked by test/bench/cases/connection-cases.ts how many handshakes there were. */
 export const FULL_STATS = `${DIRECTORY}/haproxy-full.sock`;
 
 /** Relays bytes, each connection by one of its own to the other host, as ours does for opaque TCP. */

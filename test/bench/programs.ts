@@ -8,6 +8,6 @@ export function program(name: string, ...args: readonly string[]): readonly stri
   const runtime = `${DIRECTORY}/bun`;
   if (!existsSync(runtime)) copyProgram(process.execPath, runtime);
   const script = `${DIRECTORY}/${name}.ts`;
-  copyFileSync(fileURLToPath(new URL(`./${name}.ts`, import.meta.url)), script);
+  copyFileSync(fileURLToPath(new URL(`./programs/${name}.ts`, import.meta.url)), script);
   return [runtime, script, ...args];
 }

@@ -2,8 +2,8 @@
 // large (`.ci/setup full` installs it).
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import type { Page } from "playwright-core";
-import { type Browser, openBrowser } from "../support/browser.ts";
-import { ReportingMesh, sample } from "../support/reporting-mesh.ts";
+import { ReportingMesh, sample } from "../support/server/reporting-mesh.ts";
+import { type Browser, openBrowser } from "../support/telemetry/browser.ts";
 
 const TIMEOUT_MS = 60_000;
 

@@ -3,9 +3,9 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { createHash, X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import type { Page } from "playwright-core";
-import { type Browser, launchBrowser } from "../support/browser.ts";
-import { freePort } from "../support/free-port.ts";
-import { appAt, RealEdge } from "../support/real-edge.ts";
+import { freePort } from "../support/base/free-port.ts";
+import { appAt, RealEdge } from "../support/gateway/real-gateway.ts";
+import { type Browser, launchBrowser } from "../support/telemetry/browser.ts";
 
 const COOKIE = "__Host-visitor=7";
 /** Runs in the page, whose types the tests do not have. */

@@ -2,11 +2,11 @@
 // IRONMESH_SCREENSHOTS names a directory for pictures.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { Page } from "playwright-core";
-import type { FinishResponse, StartResponse } from "../../agent/api/oidc.ts";
-import { type Browser, openBrowser } from "../support/browser.ts";
-import { ask } from "../support/config-server-client.ts";
-import { browse, type LoginIssuer, startLoginIssuer } from "../support/login-issuer.ts";
-import { ReportingMesh } from "../support/reporting-mesh.ts";
+import type { FinishResponse, StartResponse } from "../../agent/api/operator/oidc.ts";
+import { browse, type LoginIssuer, startLoginIssuer } from "../support/security/login-issuer.ts";
+import { ask } from "../support/server/config-server-client.ts";
+import { ReportingMesh } from "../support/server/reporting-mesh.ts";
+import { type Browser, openBrowser } from "../support/telemetry/browser.ts";
 
 const TIMEOUT_MS = 120_000;
 let mesh: ReportingMesh;

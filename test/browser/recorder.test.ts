@@ -2,11 +2,11 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { readFile } from "node:fs/promises";
-import { runOrThrow } from "../../cli/demo/shell.ts";
-import { Mesh } from "../e2e/mesh.ts";
-import { UID } from "../e2e/ports.ts";
-import { type Browser, CHROMIUM, launchBrowser } from "../support/browser.ts";
-import { ADDRESS, canRun, eventually } from "../support/hosts.ts";
+import { runOrThrow } from "../../cli/demo/lab/shell.ts";
+import { Mesh } from "../e2e/support/mesh.ts";
+import { UID } from "../e2e/support/ports.ts";
+import { ADDRESS, canRun, eventually } from "../support/hosts/hosts.ts";
+import { type Browser, CHROMIUM, launchBrowser } from "../support/telemetry/browser.ts";
 
 setDefaultTimeout(240_000);
 const can = await canRun("the flight recorder");

@@ -6,10 +6,10 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import axe from "axe-core";
 import type { Page } from "playwright-core";
-import { type Browser, openBrowser } from "../support/browser.ts";
-import { meshctl } from "../support/cli-terminal.ts";
-import { type ReportingMesh, sample } from "../support/reporting-mesh.ts";
-import { addAbsentHosts, route, viewedMesh } from "../support/viewed-mesh.ts";
+import { meshctl } from "../support/base/cli-terminal.ts";
+import { addAbsentHosts, route, viewedMesh } from "../support/server/dashboard-mesh.ts";
+import { type ReportingMesh, sample } from "../support/server/reporting-mesh.ts";
+import { type Browser, openBrowser } from "../support/telemetry/browser.ts";
 
 setDefaultTimeout(180_000);
 const SCREENSHOTS = process.env["IRONMESH_SCREENSHOTS"];

@@ -1,7 +1,7 @@
 // What the page says of calls that policy refuses, in a real browser. Full tier, as dashboard.test.ts.
 import { expect, test } from "bun:test";
-import { openBrowser } from "../support/browser.ts";
-import { ReportingMesh, sample } from "../support/reporting-mesh.ts";
+import { ReportingMesh, sample } from "../support/server/reporting-mesh.ts";
+import { openBrowser } from "../support/telemetry/browser.ts";
 
 test("an edge on which every call is refused is no success, and says why when asked", async () => {
   const mesh = await ReportingMesh.start();

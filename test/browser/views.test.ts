@@ -4,10 +4,10 @@
 import { afterAll, beforeAll, describe, expect, spyOn, test } from "bun:test";
 import axe from "axe-core";
 import type { Page } from "playwright-core";
-import type { ListResponse } from "../../agent/api/operator-api.ts";
+import type { ListResponse } from "../../agent/api/operator/operator-api.ts";
 import { SqliteStore } from "../../registry/store/sqlite.ts";
-import { type Browser, openBrowser } from "../support/browser.ts";
-import { company, type Showcase, shop } from "../support/showcase.ts";
+import { type Browser, openBrowser } from "../support/telemetry/browser.ts";
+import { company, type Showcase, shop } from "../support/telemetry/showcase.ts";
 
 const TIMEOUT_MS = 300_000;
 const DEAD = "https://127.0.0.1:1";

@@ -1,8 +1,8 @@
 // Every row of the tables beside this file, through the data path of an agent. README.md says how they are written.
 import { describe, expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
-import { DecisionHost, resourcesOf } from "../support/decision-host.ts";
-import { DecisionTables } from "../support/decision-table.ts";
+import { DecisionHost, resourcesOf } from "../support/policy/decision-host.ts";
+import { DecisionTables } from "../support/policy/decision-table.ts";
 
 const HERE = import.meta.dirname;
 

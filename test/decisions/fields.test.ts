@@ -1,21 +1,21 @@
 // Whatever a policy may say changes an answer of the tables: without it, some row is no longer true.
 import { expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
-import { conditionWord, DRY_RUN } from "../../agent/api/policy-values.ts";
-import type { ResourceDocument } from "../../agent/api/session.ts";
+import { conditionWord, DRY_RUN } from "../../agent/api/schema/policy-values.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
 import {
   DRY_RUN_WORD,
   ENFORCED_BY_ALL,
   ENFORCED_SINCE,
   TEMPLATE_WORD,
-} from "../../agent/policy/closed/enforced-fields.ts";
-import { DecisionHost, resourcesOf } from "../support/decision-host.ts";
-import { type DecisionCase, DecisionTables } from "../support/decision-table.ts";
+} from "../../agent/policy/fail-closed/enforced-fields.ts";
+import { DecisionHost, resourcesOf } from "../support/policy/decision-host.ts";
+import { type DecisionCase, DecisionTables } from "../support/policy/decision-table.ts";
 
 const ASKED = /^(AuthorizationPolicy|MeshConfig\.pathNormalization|Workload\.numTrustedProxies)\b/;
-/** They need an authority that answers: agent/proxy/outside.test.ts. */
+/** They need an authority that answers: agent/proxy/filters/ext-authz/client.test.ts. */
 const OUTSIDE = ["AuthorizationPolicy.action=CUSTOM", "AuthorizationPolicy.provider.name"];
-/** They need a host that serves Gateways: agent/proxy/gateway-policies.test.ts. */
+/** They need a host that serves Gateways: agent/proxy/gateway/tests/policies.test.ts. */
 const AT_GATEWAYS = ["Gateway", "GatewayClass"].map(
   (kind) => `AuthorizationPolicy.targetRefs.kind=${kind}`,
 );

@@ -1,7 +1,7 @@
 // A stranger whose certificate names a host of the mesh, and who resumes the session of the connection on which it was refused.
 import { connect } from "node:tls";
-import { hostIdentity } from "../../agent/api/spiffe.ts";
-import { testAuthority, testLeaf } from "../support/test-pki.ts";
+import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
+import { testAuthority, testLeaf } from "../support/security/test-pki.ts";
 
 /** What the server answers to it: the first time, and when it comes back. */
 export async function askAsImpostor(server: URL): Promise<readonly [string, string]> {

@@ -3,7 +3,7 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import { existsSync, rmSync } from "node:fs";
-import { canRun } from "../support/hosts.ts";
+import { canRun } from "../support/hosts/hosts.ts";
 import { deno } from "./deno.ts";
 import { BUNDLE, makeLauncher } from "./launcher.ts";
 

@@ -55,7 +55,15 @@ function underDeno(deno: string): void {
   }
 
   test("the loop, TCP with and without io_uring, and addresses pass their own suites", () => {
-    const files = ["loop", "tcp", "uring", "address", "route", "local-http", "listener-store"];
+    const files = [
+      "loop/loop",
+      "tcp/tcp",
+      "loop/uring",
+      "loop/address",
+      "netlink/route",
+      "tcp/local-http",
+      "tcp/listener-store",
+    ];
     // Deno closes a listener's descriptor a turn late: not one that is closed before it listens, as that test does.
     const closedAtOnce =
       "the admin socket is for its owner and group alone, answers on kept connections, and replaces what a killed agent left";
@@ -67,12 +75,12 @@ function underDeno(deno: string): void {
   });
 
   test("an idle thread wakes up for messages and for finished work of the runtime", () => {
-    suites(["agent/os/wake-ups.test.ts"]);
+    suites(["agent/os/loop/tests/wakeups.test.ts"]);
   });
 
   test("mesh TLS passes its own suite, but for sessions: every connection is a full handshake", () => {
     suites(
-      ["agent/os/mesh-tls.test.ts", "agent/os/tls-verdict.test.ts"],
+      ["agent/os/tls/mesh-tls.test.ts", "agent/os/tls/tls-verdict.test.ts"],
       [
         "and both ends know each other as before",
         "but not after either end's trust changed, or the server's certificate",
@@ -83,8 +91,8 @@ function underDeno(deno: string): void {
   test("gateways end their clients' TLS, ask for certificates, and keep a pair that fits", () => {
     suites([
       "agent/thread/gateways.test.ts",
-      "agent/thread/gateway-clients.test.ts",
-      "agent/os/tls-files.test.ts",
+      "agent/thread/tests/gateway-clients.test.ts",
+      "agent/os/tls/tls-files.test.ts",
     ]);
   });
 
@@ -92,12 +100,12 @@ function underDeno(deno: string): void {
     // Deno is done with those who say nothing before the thread stands.
     const behind =
       "who waited for over two seconds behind others is refused, and who comes then is served";
-    suites(["agent/os/handshake-fairness.test.ts"], [behind]);
+    suites(["agent/os/tls/tests/handshake-fairness.test.ts"], [behind]);
   });
 
   test("memory is given back as on Bun, but for short-lived buffers: V8 collects those by itself", () => {
     const byJsc = "buffers of events that are over are collected when there are 4 MiB of them";
-    suites(["agent/os/memory.test.ts"], [byJsc]);
+    suites(["agent/os/sys/memory.test.ts"], [byJsc]);
   });
 
   test("the config server's listener cuts clients that say nothing", () => {

@@ -1,11 +1,11 @@
 // `meshctl validate` accepts what people write for Istio, unless Istio or Kubernetes refuses it too. Agents can compile all that it accepts.
 import { expect, test } from "bun:test";
 import { parse } from "yaml";
-import type { TelemetrySpec } from "../../agent/api/telemetry.ts";
+import type { TelemetrySpec } from "../../agent/api/telemetry/telemetry.ts";
 import type { Problem } from "../../agent/base/result.ts";
-import { meshctl } from "../support/cli-terminal.ts";
-import { compileDocuments } from "../support/document-mesh.ts";
-import { USER_DOCUMENTS } from "../support/user-documents.ts";
+import { meshctl } from "../support/base/cli-terminal.ts";
+import { compileDocuments } from "../support/mesh/document-mesh.ts";
+import { USER_DOCUMENTS } from "../support/policy/user-documents.ts";
 
 const UNKNOWN_FIELD = "Kubernetes has no such field: kubectl refuses it";
 

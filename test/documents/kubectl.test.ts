@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import { parse, stringify } from "yaml";
 import { readResources } from "../../agent/api/read-yaml.ts";
 import { KIND_NAMES, typeOf } from "../../agent/api/resource.ts";
-import { USER_DOCUMENTS } from "../support/user-documents.ts";
+import { USER_DOCUMENTS } from "../support/policy/user-documents.ts";
 
 /** One of each kind, whether users' documents have it or not. */
 const KINDS = KIND_NAMES.map((kind) =>

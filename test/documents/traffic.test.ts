@@ -1,9 +1,9 @@
 // One document of each kind decides what real requests get; without it they get something else.
 import { expect, test } from "bun:test";
-import { EdgeWorld } from "../support/edge-world.ts";
-import { gateway, HTTP } from "../support/gateway-api-yaml.ts";
-import { TextEnd } from "../support/text-stream.ts";
-import { userDocument } from "../support/user-documents.ts";
+import { TextEnd } from "../support/base/text-stream.ts";
+import { gateway, HTTP } from "../support/gateway/gateway-api-yaml.ts";
+import { EdgeWorld } from "../support/gateway/gateway-mesh.ts";
+import { userDocument } from "../support/policy/user-documents.ts";
 
 interface Program {
   readonly name: string;

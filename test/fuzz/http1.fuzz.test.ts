@@ -8,9 +8,9 @@ import { BodyReader } from "../../agent/protocol/http1/body.ts";
 import { editInPlace, editInto } from "../../agent/protocol/http1/edit.ts";
 import { HEAD_LIMITS, RequestHead, ResponseHead } from "../../agent/protocol/http1/head.ts";
 import { normalizeTarget } from "../../agent/protocol/http1/normalize.ts";
+import { NEED_MORE } from "../../agent/protocol/http1/parse-error.ts";
 import { readRequestHead } from "../../agent/protocol/http1/read-request.ts";
 import { readResponseHead } from "../../agent/protocol/http1/read-response.ts";
-import { NEED_MORE } from "../../agent/protocol/http1/refusal.ts";
 import {
   bytesOfLatin1,
   dechunkNaively,
@@ -18,7 +18,7 @@ import {
   type NaiveMessage,
   readNaively,
   valuesOf,
-} from "../support/naive-http1.ts";
+} from "../support/http/naive-http1.ts";
 import corpus from "./corpus/http1-codec.json" with { type: "json" };
 import { Generator, requests, responses } from "./http1-messages.ts";
 

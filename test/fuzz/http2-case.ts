@@ -1,11 +1,11 @@
 // One side of a connection of HTTP/2, read by the agent and by nghttp2: what the agent made of it in HTTP/1.1, and whether nghttp2 finds
 // the same.
 
-import { Http2End } from "../support/http2-end.ts";
-import { ClientHop, ServerHop } from "../support/http2-hop.ts";
-import { type NaiveTaken, takeMessage } from "../support/naive-exchange.ts";
-import { bytesOfLatin1, latin1 } from "../support/naive-http1.ts";
-import type { TextEnd } from "../support/text-stream.ts";
+import type { TextEnd } from "../support/base/text-stream.ts";
+import { Http2End } from "../support/http/http2-end.ts";
+import { ClientHop, ServerHop } from "../support/http/http2-hop.ts";
+import { type NaiveTaken, takeMessage } from "../support/http/naive-exchange.ts";
+import { bytesOfLatin1, latin1 } from "../support/http/naive-http1.ts";
 import { Generator } from "./http1-messages.ts";
 import { bend, FrameWriter, request, response, write } from "./http2-frames.ts";
 import { type FoundMessage, readByNghttp2, type ShownFrames } from "./nghttp2.ts";

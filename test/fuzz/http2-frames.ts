@@ -1,10 +1,10 @@
 // Connections of HTTP/2 for fuzzing: mostly valid, of every form that frames and header blocks may take, and then bent.
 import { concat } from "../../agent/base/bytes.ts";
-import { FLAG, FRAME, PREFACE, writeWord } from "../../agent/protocol/http2/frame.ts";
-import { codeLengths } from "../../agent/protocol/http2/huffman.ts";
-import { STATIC_TABLE } from "../../agent/protocol/http2/static-table.ts";
-import { type Fields, frameOf } from "../support/http2-end.ts";
-import { bytesOfLatin1, latin1 } from "../support/naive-http1.ts";
+import { FLAG, FRAME, PREFACE, writeWord } from "../../agent/protocol/http2/frames/frame.ts";
+import { codeLengths } from "../../agent/protocol/http2/hpack/huffman.ts";
+import { STATIC_TABLE } from "../../agent/protocol/http2/hpack/static-table.ts";
+import { type Fields, frameOf } from "../support/http/http2-end.ts";
+import { bytesOfLatin1, latin1 } from "../support/http/naive-http1.ts";
 import type { Generator } from "./http1-messages.ts";
 
 /** Huffman codes as text of bits, from the lengths by RFC 7541 appendix B's own rule. */

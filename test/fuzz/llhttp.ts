@@ -1,6 +1,6 @@
 // Node's own parser (llhttp) as one more reader of what was forwarded: it knows nothing of ours, and it is what many apps and clients
 // around the agent read with.
-import { takeMessage } from "../support/naive-exchange.ts";
+import { takeMessage } from "../support/http/naive-exchange.ts";
 
 /** Bytes as they left the agent, Latin-1: one message. */
 export interface Shown {

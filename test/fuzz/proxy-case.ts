@@ -1,15 +1,15 @@
 // One case of the two-sided fuzz: bytes of a client and answers of an app, run through the agent's data plane, and what must hold
 // of the bytes that came out at either end. The reader that judges is naive-exchange.ts, which shares nothing with the codec.
 
+import type { TextEnd } from "../support/base/text-stream.ts";
 import {
   asksForTunnel,
   endToEnd,
   type NaiveTaken,
   normalizedTarget,
   takeMessage,
-} from "../support/naive-exchange.ts";
-import { Hop, type HopOptions } from "../support/one-hop.ts";
-import type { TextEnd } from "../support/text-stream.ts";
+} from "../support/http/naive-exchange.ts";
+import { Hop, type HopOptions } from "../support/http/one-hop.ts";
 import type { Shown } from "./llhttp.ts";
 
 export interface ProxyCase {

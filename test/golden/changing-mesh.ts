@@ -1,6 +1,11 @@
 // A seeded mesh that changes a little at each step. Its names collide on purpose, and its rules lead from one service to others.
 import { canonicalJson } from "../../agent/api/resource.ts";
-import type { CatalogEndpoint, CatalogService, Unit, UnitBody } from "../../agent/api/session.ts";
+import type {
+  CatalogEndpoint,
+  CatalogService,
+  Unit,
+  UnitBody,
+} from "../../agent/api/session/session.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { sha256Hex } from "../../agent/pki/sha256.ts";
 

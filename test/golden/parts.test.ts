@@ -2,25 +2,25 @@
 import { afterAll, expect, test } from "bun:test";
 import { cpSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import type { Unit } from "../../agent/api/session.ts";
+import type { Unit } from "../../agent/api/session/session.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
-import { CompilerThreads } from "../../agent/control/compiler-threads.ts";
-import { ConfigPlane, isAbandoned } from "../../agent/control/config-plane.ts";
-import { endpointPairsOf } from "../../agent/control/redirect-input.ts";
+import { ConfigPlane, isAbandoned } from "../../agent/control/config/applier.ts";
+import { CompilerThreads } from "../../agent/control/config/compiler-threads.ts";
 import {
   DiskSnapshotStore,
   type SnapshotStore,
   type Sources,
-} from "../../agent/control/snapshot-store.ts";
-import { startCompilerThread } from "../../agent/os/thread.ts";
+} from "../../agent/control/config/snapshot-store.ts";
+import { startCompilerThread } from "../../agent/os/sys/thread.ts";
 import { compile } from "../../agent/policy/compile/compile.ts";
+import { changedPlaces, wholeSnapshot } from "../../agent/policy/lookup/snapshot-parts.ts";
+import { Tables } from "../../agent/policy/lookup/tables.ts";
 import { hiddenKey, type Snapshot, type SnapshotParts } from "../../agent/policy/snapshot.ts";
-import { changedPlaces, wholeSnapshot } from "../../agent/policy/snapshot-parts.ts";
-import { Tables } from "../../agent/policy/tables.ts";
 import { TextPacker, unpack } from "../../agent/policy/text-packer.ts";
-import { namesOf } from "../../agent/proxy/names/names.ts";
-import { fullTierTest } from "../support/full-tier.ts";
+import { namesOf } from "../../agent/proxy/dns/server.ts";
+import { endpointPairsOf } from "../../agent/redirect/redirect-input.ts";
+import { fullTierTest } from "../support/base/full-tier.ts";
 import { ADDRESSES, ChangingMesh, HOST, NAMES, PORTS } from "./changing-mesh.ts";
 import { DENY_ALL, REFERRING, unitOf } from "./referring-units.ts";
 

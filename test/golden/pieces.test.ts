@@ -1,13 +1,13 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { compile } from "../../agent/policy/compile/compile.ts";
-import type { Snapshot } from "../../agent/policy/snapshot.ts";
 import {
   PIECE_ITEMS_MAX,
   SnapshotAssembly,
   type SnapshotPiece,
   splitSnapshot,
-} from "../../agent/policy/snapshot-pieces.ts";
+} from "../../agent/policy/lookup/snapshot-chunks.ts";
+import type { Snapshot } from "../../agent/policy/snapshot.ts";
 import { anyInput } from "./random-sources.ts";
 
 const assemble = (assembly: SnapshotAssembly, pieces: Iterable<SnapshotPiece>) =>

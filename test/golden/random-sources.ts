@@ -2,9 +2,13 @@
 // or broken server might send.
 import fc from "fast-check";
 import { SUPPORTED_KINDS } from "../../agent/api/resource.ts";
-import type { CatalogEndpoint, CatalogService, ResourceDocument } from "../../agent/api/session.ts";
-import { PortBook, SlotBook } from "../../agent/policy/compile/books.ts";
+import type {
+  CatalogEndpoint,
+  CatalogService,
+  ResourceDocument,
+} from "../../agent/api/session/session.ts";
 import type { CompileInput } from "../../agent/policy/compile/compile.ts";
+import { PortBook, SlotBook } from "../../agent/policy/compile/inputs/allocators.ts";
 
 const HOSTS = [
   "reviews",

@@ -1,6 +1,6 @@
 // Resources that refer to the services of ChangingMesh in ways that it does not generate. Later ones change the meaning of earlier ones.
 import { canonicalJson } from "../../agent/api/resource.ts";
-import type { Unit } from "../../agent/api/session.ts";
+import type { Unit } from "../../agent/api/session/session.ts";
 import { sha256Hex } from "../../agent/pki/sha256.ts";
 
 export function unitOf(value: object): Unit {

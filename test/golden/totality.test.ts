@@ -1,14 +1,14 @@
 // The compiler is total, and what it makes is sound: whatever the sources, no index dangles and every question has an answer.
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import type { ResourceDocument } from "../../agent/api/session.ts";
-import { authorizeConnection, authorizeRequest } from "../../agent/policy/authorize.ts";
-import { PortBook, SlotBook } from "../../agent/policy/compile/books.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import { authorizeConnection, authorizeRequest } from "../../agent/policy/authz/authorize.ts";
 import { compile } from "../../agent/policy/compile/compile.ts";
-import { pickDestination, routeHttp, routeTcp } from "../../agent/policy/match-route.ts";
+import { PortBook, SlotBook } from "../../agent/policy/compile/inputs/allocators.ts";
+import { pickDestination, routeHttp, routeTcp } from "../../agent/policy/lookup/match-route.ts";
+import { Tables } from "../../agent/policy/lookup/tables.ts";
 import type { RequestView } from "../../agent/policy/request-view.ts";
 import type { PortView, ServicePort, Snapshot } from "../../agent/policy/snapshot.ts";
-import { Tables } from "../../agent/policy/tables.ts";
 import { anyInput } from "./random-sources.ts";
 
 /** Every index points somewhere, or is the one that says nowhere. */

@@ -1,7 +1,7 @@
 // Conntrack keeps a connection's redirect for some seconds after the connection is over. Nobody may come by it as somebody else.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { applyGuarded } from "../../agent/os/redirect/guarded.ts";
-import { type Actor, AGENT_UID, canRun, eventually, Lab, PEER } from "./lab.ts";
+import { applyGuarded } from "../../agent/redirect/guard/apply.ts";
+import { type Actor, AGENT_UID, canRun, eventually, Lab, PEER } from "./support/lab.ts";
 import {
   BACKENDS_TRIED,
   type Backend,
@@ -11,7 +11,7 @@ import {
   STRANGER_UID,
   VIP4,
   VIP6,
-} from "./redirect-plan.ts";
+} from "./support/redirect-plan.ts";
 
 describe.skipIf(!canRun("callers"))("who comes out at a listener", () => {
   for (const backend of BACKENDS_TRIED) describe(backend.name, () => suite(backend));

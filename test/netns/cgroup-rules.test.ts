@@ -1,11 +1,11 @@
 // nft searches all of /sys/fs/cgroup to print a rule whose cgroup is gone. The agent compares and replaces such rules without having them printed.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { existsSync, mkdirSync, rmdirSync, statSync } from "node:fs";
-import { hostRunner } from "../../agent/os/redirect/runner.ts";
-import { cgroupRoot } from "../../agent/os/redirect/slice.ts";
-import type { Job, Outcome } from "./cgroup-rules-job.ts";
-import { canRun, Lab, PEER } from "./lab.ts";
-import { BACKENDS, inputFor, planned } from "./redirect-plan.ts";
+import { cgroupRoot } from "../../agent/os/host/slice.ts";
+import { hostRunner } from "../../agent/os/process/exec.ts";
+import type { Job, Outcome } from "./support/cgroup-rules-job.ts";
+import { canRun, Lab, PEER } from "./support/lab.ts";
+import { BACKENDS, inputFor, planned } from "./support/redirect-plan.ts";
 
 const root = cgroupRoot();
 const lacks = root === undefined ? "rules for cgroups: there are no cgroups v2 here" : undefined;
@@ -34,7 +34,10 @@ describe.skipIf(!canRun("rules for cgroups") || lacks !== undefined)("rules for 
   /** In a process of the host's namespace, as the agent is. `ip netns exec` hides the cgroups. */
   const run = async (job: Job): Promise<Outcome> => {
     const mounted = ["sh", "-ec", 'mount -t cgroup2 none /sys/fs/cgroup; exec "$@"', "sh"];
-    const program = [process.execPath, new URL("./cgroup-rules-job.ts", import.meta.url).pathname];
+    const program = [
+      process.execPath,
+      new URL("./support/cgroup-rules-job.ts", import.meta.url).pathname,
+    ];
     const runner = hostRunner(["ip", "netns", "exec", lab.host, ...mounted]);
     const ran = await runner.run(program, JSON.stringify(job));
     expect(ran.stderr).toBe("");

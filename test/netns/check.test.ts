@@ -3,10 +3,10 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { chmodSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
-import { applyRedirect, removeRedirect } from "../../agent/os/redirect/apply.ts";
-import type { Finding } from "../../cli/check/finding.ts";
-import { canRun, HOST, Lab } from "./lab.ts";
-import { BACKENDS, planned, STRANGER_UID } from "./redirect-plan.ts";
+import { applyRedirect, removeRedirect } from "../../agent/redirect/backends/apply.ts";
+import type { Finding } from "../../cli/host/finding.ts";
+import { canRun, HOST, Lab } from "./support/lab.ts";
+import { BACKENDS, planned, STRANGER_UID } from "./support/redirect-plan.ts";
 
 interface Told {
   readonly code: number;

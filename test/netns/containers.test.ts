@@ -1,8 +1,17 @@
 // Containers with a network of their own, for which the host is a router: what they ask of the mesh comes out at the agent, all else passes.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { applyRedirect, removeRedirect } from "../../agent/os/redirect/apply.ts";
-import { type Actor, AGENT_UID, CONTAINER, canRun, eventually, HOST, Lab, PEER } from "./lab.ts";
-import { APP_PORT, BACKENDS, type Backend, planned, VIP4, VIP6 } from "./redirect-plan.ts";
+import { applyRedirect, removeRedirect } from "../../agent/redirect/backends/apply.ts";
+import {
+  type Actor,
+  AGENT_UID,
+  CONTAINER,
+  canRun,
+  eventually,
+  HOST,
+  Lab,
+  PEER,
+} from "./support/lab.ts";
+import { APP_PORT, BACKENDS, type Backend, planned, VIP4, VIP6 } from "./support/redirect-plan.ts";
 
 const GATEWAY = "172.17.0.1";
 const ENDPOINT = 7_000;

@@ -1,12 +1,16 @@
 // The redirect of datagrams against real kernels' rules: who comes out where, what it never touches, and that nothing stays behind.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { applyRedirect, redirectStatus, updateEndpoints } from "../../agent/os/redirect/apply.ts";
-import { applyGuard } from "../../agent/os/redirect/guard.ts";
-import { removeGuarded } from "../../agent/os/redirect/guarded.ts";
-import type { AddressPort } from "../../agent/os/redirect/input.ts";
-import { DNS_MARK, RESERVED_CALLER, UDP_MARK } from "../../agent/os/redirect/rules.ts";
-import { hostRunner } from "../../agent/os/redirect/runner.ts";
-import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./lab.ts";
+import { hostRunner } from "../../agent/os/process/exec.ts";
+import {
+  applyRedirect,
+  redirectStatus,
+  updateEndpoints,
+} from "../../agent/redirect/backends/apply.ts";
+import { removeGuarded } from "../../agent/redirect/guard/apply.ts";
+import { applyGuard } from "../../agent/redirect/guard/guard.ts";
+import type { AddressPort } from "../../agent/redirect/plan/input.ts";
+import { DNS_MARK, RESERVED_CALLER, UDP_MARK } from "../../agent/redirect/plan/rules.ts";
+import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   BACKENDS,
   type Backend,
@@ -16,7 +20,7 @@ import {
   STRANGER_UID,
   VIP4,
   VIP6,
-} from "./redirect-plan.ts";
+} from "./support/redirect-plan.ts";
 
 type Seen = Record<string, number>;
 const SYSLOG = 514;

@@ -1,9 +1,9 @@
 // DNS capture against a real kernel: mesh names through it, ordinary names through it and, when the agent dies, past it.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { applyRedirect, redirectStatus } from "../../agent/os/redirect/apply.ts";
-import { applyGuard } from "../../agent/os/redirect/guard.ts";
-import { removeGuarded } from "../../agent/os/redirect/guarded.ts";
-import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./lab.ts";
+import { applyRedirect, redirectStatus } from "../../agent/redirect/backends/apply.ts";
+import { removeGuarded } from "../../agent/redirect/guard/apply.ts";
+import { applyGuard } from "../../agent/redirect/guard/guard.ts";
+import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   BACKENDS_TRIED,
   type Backend,
@@ -11,7 +11,7 @@ import {
   STRANGER_UID,
   VIP4,
   VIP6,
-} from "./redirect-plan.ts";
+} from "./support/redirect-plan.ts";
 
 const ORDINARY = "192.0.2.53";
 /** A resolver on the host itself, at addresses of its own, one of them open to other hosts. */

@@ -1,8 +1,8 @@
 // Firewalls as administrators write them: they speak of the services' ports and know nothing of the agent's.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { withinAbilities } from "../../agent/os/redirect/guard.ts";
-import { applyGuarded, guardedStatus } from "../../agent/os/redirect/guarded.ts";
-import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./lab.ts";
+import { applyGuarded, guardedStatus } from "../../agent/redirect/guard/apply.ts";
+import { withinAbilities } from "../../agent/redirect/guard/guard.ts";
+import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   APP_PORT,
   BACKENDS_TRIED,
@@ -11,7 +11,7 @@ import {
   planned,
   REVIEWS_UID,
   STRANGER_UID,
-} from "./redirect-plan.ts";
+} from "./support/redirect-plan.ts";
 
 type Seen = Record<string, number>;
 const PEER_PORT = 7_100;

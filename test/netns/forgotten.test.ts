@@ -1,14 +1,14 @@
 // Connections that conntrack forgot, where several have the same port.
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { applyRedirect } from "../../agent/os/redirect/apply.ts";
-import { type Actor, AGENT_UID, canRun, HOST, Lab, PEER } from "./lab.ts";
+import { applyRedirect } from "../../agent/redirect/backends/apply.ts";
+import { type Actor, AGENT_UID, canRun, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   BACKENDS_TRIED,
   planned,
   RATINGS_UID,
   REVIEWS_UID,
   STRANGER_UID,
-} from "./redirect-plan.ts";
+} from "./support/redirect-plan.ts";
 
 const PORT = 40_000;
 const OUTSIDE = 7_999;

@@ -1,10 +1,19 @@
 // The guard, tried harmlessly: the nat chains are emptied, then an ordinary client connects in plaintext.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { rmSync } from "node:fs";
-import { applyGuarded, guardedStatus, removeGuarded } from "../../agent/os/redirect/guarded.ts";
-import type { Runner } from "../../agent/os/redirect/runner.ts";
-import { listTaken } from "../../agent/os/redirect/taken.ts";
-import { type Actor, AGENT_UID, CONTAINER, canRun, eventually, HOST, Lab, PEER } from "./lab.ts";
+import type { Runner } from "../../agent/os/process/exec.ts";
+import { applyGuarded, guardedStatus, removeGuarded } from "../../agent/redirect/guard/apply.ts";
+import { listTaken } from "../../agent/redirect/guard/exemptions.ts";
+import {
+  type Actor,
+  AGENT_UID,
+  CONTAINER,
+  canRun,
+  eventually,
+  HOST,
+  Lab,
+  PEER,
+} from "./support/lab.ts";
 import {
   APP_PORT,
   BACKENDS_TRIED,
@@ -13,7 +22,7 @@ import {
   REVIEWS_UID,
   STRANGER_UID,
   VIP4,
-} from "./redirect-plan.ts";
+} from "./support/redirect-plan.ts";
 
 type Seen = Record<string, number>;
 const OTHER_PORT = 2_222;

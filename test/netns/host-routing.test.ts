@@ -1,8 +1,8 @@
 // Hosts with routing and marks of their own: several uplinks, VPNs. Their rules may come after the redirect's, at any time.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { applyRedirect, redirectStatus } from "../../agent/os/redirect/apply.ts";
-import { DNS_TABLE, RESERVED_CALLER, ROUTE_PROTOCOL } from "../../agent/os/redirect/rules.ts";
-import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./lab.ts";
+import { applyRedirect, redirectStatus } from "../../agent/redirect/backends/apply.ts";
+import { DNS_TABLE, RESERVED_CALLER, ROUTE_PROTOCOL } from "../../agent/redirect/plan/rules.ts";
+import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   APP_PORT,
   BACKENDS_TRIED,
@@ -13,7 +13,7 @@ import {
   STRANGER_UID,
   VIP4,
   VIP6,
-} from "./redirect-plan.ts";
+} from "./support/redirect-plan.ts";
 
 /** As wg-quick(8) does for a tunnel that takes all traffic. */
 const MARKS_OF_TUNNEL = `

@@ -1,6 +1,6 @@
 // What the kernel delivers to the host itself must not pass for a stranger, or a local user would get round a workload's policy.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { type Actor, AGENT_UID, canRun, HOST, Lab, PEER } from "./lab.ts";
+import { type Actor, AGENT_UID, canRun, HOST, Lab, PEER } from "./support/lab.ts";
 
 describe.skipIf(!canRun("local addresses"))("local addresses", () => {
   let lab: Lab;

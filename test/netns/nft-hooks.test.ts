@@ -1,8 +1,8 @@
 // A table can hold every planned rule and still see no packet: it is dormant, or its base chains hook in elsewhere.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { applyGuarded, guardedStatus } from "../../agent/os/redirect/guarded.ts";
-import { type Actor, AGENT_UID, canRun, HOST, Lab } from "./lab.ts";
-import { APP_PORT, BACKENDS, planned, REVIEWS_UID } from "./redirect-plan.ts";
+import { applyGuarded, guardedStatus } from "../../agent/redirect/guard/apply.ts";
+import { type Actor, AGENT_UID, canRun, HOST, Lab } from "./support/lab.ts";
+import { APP_PORT, BACKENDS, planned, REVIEWS_UID } from "./support/redirect-plan.ts";
 
 const can = process.env["IRONMESH_TIER"] === "full" && canRun("hooks of nft tables");
 const REDIRECT = "inet ironmesh";

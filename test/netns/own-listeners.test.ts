@@ -1,7 +1,7 @@
 // A place of this host that leads one workload to services (Sidecar: captureMode NONE): for programs of others it is what it was.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { applyGuarded } from "../../agent/os/redirect/guarded.ts";
-import { type Actor, AGENT_UID, canRun, eventually, Lab } from "./lab.ts";
+import { applyGuarded } from "../../agent/redirect/guard/apply.ts";
+import { type Actor, AGENT_UID, canRun, eventually, Lab } from "./support/lab.ts";
 import {
   BACKENDS_TRIED,
   type Backend,
@@ -9,7 +9,7 @@ import {
   planned,
   REVIEWS_UID,
   STRANGER_UID,
-} from "./redirect-plan.ts";
+} from "./support/redirect-plan.ts";
 
 const PORT = 3_306;
 const PLACES = ["127.0.0.1", "::1"];

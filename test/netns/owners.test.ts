@@ -3,14 +3,14 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { existsSync, mkdirSync, rmdirSync, writeFileSync } from "node:fs";
 import { SILENT_LOG } from "../../agent/base/log.ts";
-import { RedirectKeeper } from "../../agent/control/redirect-keeper.ts";
-import { changeAlone } from "../../agent/os/redirect/change-alone.ts";
-import { removeGuarded } from "../../agent/os/redirect/guarded.ts";
-import { cgroupRoot, readSlice } from "../../agent/os/redirect/slice.ts";
+import { cgroupRoot, readSlice } from "../../agent/os/host/slice.ts";
 import type { LocalWorkload, ProcessSelector, Snapshot } from "../../agent/policy/snapshot.ts";
-import { VirtualClock } from "../support/virtual-clock.ts";
-import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab } from "./lab.ts";
-import { APP_PORT, REVIEWS_UID, STRANGER_UID, VIP4 } from "./redirect-plan.ts";
+import { removeGuarded } from "../../agent/redirect/guard/apply.ts";
+import { changeAlone } from "../../agent/redirect/lock.ts";
+import { RedirectKeeper } from "../../agent/redirect/reconciler.ts";
+import { VirtualClock } from "../support/base/virtual-clock.ts";
+import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab } from "./support/lab.ts";
+import { APP_PORT, REVIEWS_UID, STRANGER_UID, VIP4 } from "./support/redirect-plan.ts";
 
 type Seen = Record<string, number>;
 const SLICE = `imtest${process.pid}.slice`;

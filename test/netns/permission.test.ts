@@ -1,14 +1,14 @@
 // Who may change a redirect: the agent's own user with its capabilities, and nobody without; each refusal names what is missing.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { hostRunner, type Runner } from "../../agent/os/process/exec.ts";
 import {
   applyRedirect,
   chooseBackend,
   removeRedirect,
   updateEndpoints,
-} from "../../agent/os/redirect/apply.ts";
-import { hostRunner, type Runner } from "../../agent/os/redirect/runner.ts";
-import { AGENT_UID, canRun, Lab, PEER } from "./lab.ts";
-import { BACKENDS, planned } from "./redirect-plan.ts";
+} from "../../agent/redirect/backends/apply.ts";
+import { AGENT_UID, canRun, Lab, PEER } from "./support/lab.ts";
+import { BACKENDS, planned } from "./support/redirect-plan.ts";
 
 describe.skipIf(!canRun("redirect permissions"))("redirect permissions", () => {
   let lab: Lab;

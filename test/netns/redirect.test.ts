@@ -1,14 +1,14 @@
 // The redirect against real kernels' rules: who comes out where, and that nothing stays behind.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { hostRunner, type Runner } from "../../agent/os/process/exec.ts";
 import {
   applyRedirect,
   redirectStatus,
   removeRedirect,
   updateEndpoints,
-} from "../../agent/os/redirect/apply.ts";
-import { applyGuarded, guardedStatus, removeGuarded } from "../../agent/os/redirect/guarded.ts";
-import { hostRunner, type Runner } from "../../agent/os/redirect/runner.ts";
-import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./lab.ts";
+} from "../../agent/redirect/backends/apply.ts";
+import { applyGuarded, guardedStatus, removeGuarded } from "../../agent/redirect/guard/apply.ts";
+import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   APP_PORT,
   BACKENDS,
@@ -19,7 +19,7 @@ import {
   STRANGER_UID,
   VIP4,
   VIP6,
-} from "./redirect-plan.ts";
+} from "./support/redirect-plan.ts";
 
 type Seen = Record<string, number>;
 

@@ -1,10 +1,10 @@
 // What the real kernel and nft say about the places of tasks, on hosts that cannot identify them.
 import { expect } from "bun:test";
-import { withinAbilities } from "../../agent/os/redirect/guard.ts";
-import { hostRunner } from "../../agent/os/redirect/runner.ts";
-import { fullTierTest } from "../support/full-tier.ts";
-import { canRun } from "./lab.ts";
-import { BACKENDS, inputFor } from "./redirect-plan.ts";
+import { hostRunner } from "../../agent/os/process/exec.ts";
+import { withinAbilities } from "../../agent/redirect/guard/guard.ts";
+import { fullTierTest } from "../support/base/full-tier.ts";
+import { canRun } from "./support/lab.ts";
+import { BACKENDS, inputFor } from "./support/redirect-plan.ts";
 
 const test = fullTierTest(canRun("places of tasks"));
 /** Runs each program in new namespaces, after `setUp`. */
@@ -32,7 +32,7 @@ test("a task counts as bridged only on a bridge whose calls the agent takes", as
       ip -n t$n address add 10.79.$n.2/24 dev eth0
     done
     ip tuntap add vm mode tap; ip link set vm master br2`);
-  const module = new URL("../../agent/os/network-namespaces.ts", import.meta.url).pathname;
+  const module = new URL("../../agent/os/host/network-namespaces.ts", import.meta.url).pathname;
   const script = `import { NetworkNamespaces } from ${JSON.stringify(module)};
     const owners = ["t1", "t2"].map((networkNamespace) => ({ cgroups: [], networkNamespace }));
     console.log(JSON.stringify(new NetworkNamespaces().read(owners)));`;

@@ -1,9 +1,11 @@
 // Each field of a traffic policy changes a response or a request: it is taken out of a policy that has
 // it, and something must be different.
 import { expect, test } from "bun:test";
-import { destinationRuleSpec } from "../../agent/api/destination-rule.ts";
-import type { DocumentMesh } from "../support/document-mesh.ts";
-import { ok } from "../support/http-conversation.ts";
+import { destinationRuleSpec } from "../../agent/api/networking/destination-rule.ts";
+import { fieldsOf, without } from "../support/base/schema-fields.ts";
+import { TextEnd } from "../support/base/text-stream.ts";
+import { ok } from "../support/http/http-conversation.ts";
+import type { DocumentMesh } from "../support/mesh/document-mesh.ts";
 import {
   ADDRESSES,
   connectionsFor,
@@ -11,20 +13,18 @@ import {
   lifeOf,
   meshWith,
   serve,
-} from "../support/outside-service.ts";
-import { fieldsOf, without } from "../support/schema-fields.ts";
-import { TextEnd } from "../support/text-stream.ts";
+} from "../support/mesh/external-service.ts";
 
 /** Their removal is tested where there is what they need. */
 const ELSEWHERE = [
-  /^exportTo|^workloadSelector|^subsets\./, // agent/proxy/destination-rule.test.ts, connections.md
-  /^tls\./, // agent/proxy/outside-tls.test.ts
-  /^loadBalancer\.(localityLbSetting|zoneAwareLbSetting)/, // agent/proxy/localities.test.ts
-  /^loadBalancer\.(warmup|consistentHash\.(ringHash|maglev|minimumRingSize))/, // agent/proxy/destination-rule.test.ts
+  /^exportTo|^workloadSelector|^subsets\./, // agent/proxy/upstream/tests/destination-rule.test.ts, connections.md
+  /^tls\./, // agent/proxy/upstream/tests/tls-origination.test.ts
+  /^loadBalancer\.(localityLbSetting|zoneAwareLbSetting)/, // agent/proxy/upstream/tests/localities.test.ts
+  /^loadBalancer\.(warmup|consistentHash\.(ringHash|maglev|minimumRingSize))/, // agent/proxy/upstream/tests/destination-rule.test.ts
   /^connectionPool\.tcp\.tcpKeepalive/, // the same
   /^connectionPool\.http\.http2KeepAlive/, // the same
   /^outlierDetection\.consecutiveErrors/, // Istio ignores it, too
-  // agent/proxy/traffic-policy-fields.test.ts
+  // agent/proxy/upstream/tests/traffic-policy-fields.test.ts
   /^retryBudget|^connectionPool\.(tcp\.connectTimeout|http\.(http1Max|http2MaxRequests|maxRetries|idleTimeout))/,
   /^outlierDetection\.(baseEjectionTime|interval|minHealthPercent)/,
   /^loadBalancer\.consistentHash\.(httpQuery|useSourceIp)/,

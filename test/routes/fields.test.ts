@@ -1,16 +1,16 @@
 // Whatever a VirtualService may say changes a row of the tables: without it, some app or client gets something else.
 import { expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
-import type { ResourceDocument } from "../../agent/api/session.ts";
-import { virtualServiceSpec } from "../../agent/api/virtual-service.ts";
-import { wrongIn } from "../support/route-expectation.ts";
-import { RouteHost, rulesOf } from "../support/route-host.ts";
-import { fieldsOf, without } from "../support/schema-fields.ts";
-import { type PlacedRow, readRows } from "../support/table-sections.ts";
+import { virtualServiceSpec } from "../../agent/api/networking/virtual-service.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import { fieldsOf, without } from "../support/base/schema-fields.ts";
+import { type PlacedRow, readRows } from "../support/base/table-sections.ts";
+import { wrongIn } from "../support/policy/route-expectation.ts";
+import { RouteHost, rulesOf } from "../support/policy/route-host.ts";
 
 /** They name a route in logs and metrics, or say what Istio does not use either. */
 const WITHOUT_EFFECT = [
-  // Needs apps in several places: agent/proxy/localities.test.ts.
+  // Needs apps in several places: agent/proxy/upstream/tests/localities.test.ts.
   "http.retries.retryRemoteLocalities",
 
   "http.name",

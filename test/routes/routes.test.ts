@@ -1,9 +1,9 @@
 // Every row of the tables beside this file, through the data path of an agent. README.md says how they are written.
 import { describe, expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
-import { wrongIn } from "../support/route-expectation.ts";
-import { RouteHost, rulesOf } from "../support/route-host.ts";
-import { readRows } from "../support/table-sections.ts";
+import { readRows } from "../support/base/table-sections.ts";
+import { wrongIn } from "../support/policy/route-expectation.ts";
+import { RouteHost, rulesOf } from "../support/policy/route-host.ts";
 
 const HERE = import.meta.dirname;
 

@@ -6,7 +6,7 @@ import { type Letter, readLetter, writeLetter } from "../../agent/membership/cod
 import { Keyring } from "../../agent/membership/keyring.ts";
 import { type MemberAddress, Roster } from "../../agent/membership/roster.ts";
 import { Swim } from "../../agent/membership/swim.ts";
-import { VirtualClock } from "../support/virtual-clock.ts";
+import { VirtualClock } from "../support/base/virtual-clock.ts";
 
 const SELF = "self";
 const listOf = (others: number, address = "10.0.0.1"): MemberAddress[] =>

@@ -2,8 +2,8 @@
 // what one cost (record 33).
 import { heapStats } from "bun:jsc";
 import { expect, test } from "bun:test";
-import { edgeTurns, REQUESTS_A_TURN } from "../bench/edge-turns.ts";
-import { STREAMS, turnsOf } from "../bench/http2-turns.ts";
+import { edgeTurns, REQUESTS_A_TURN } from "../bench/micro/gateway-driver.ts";
+import { STREAMS, turnsOf } from "../bench/micro/http2-driver.ts";
 
 const TURNS_BEFORE = 60;
 const TURNS = 10;

@@ -7,19 +7,19 @@ import { createServer, type Server } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createServer as createTlsServer } from "node:tls";
-import { parseJoinToken, writeJoinToken } from "../../agent/api/join-token.ts";
-import type { JoinToken } from "../../agent/api/session.ts";
-import { hostIdentity, serverIdentity, spiffeIdOf } from "../../agent/api/spiffe.ts";
+import { hostIdentity, serverIdentity, spiffeIdOf } from "../../agent/api/schema/spiffe.ts";
+import { parseJoinToken, writeJoinToken } from "../../agent/api/session/join-token.ts";
+import type { JoinToken } from "../../agent/api/session/session.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { SharedSlots } from "../../agent/base/slots.ts";
+import { serverTls } from "../../agent/control/client/server-tls.ts";
 import { type Control, startControl } from "../../agent/control/control.ts";
-import { readHostState } from "../../agent/control/host-state.ts";
-import { DiskIdentityFiles } from "../../agent/control/identity-files.ts";
-import { joinHost } from "../../agent/control/join.ts";
-import { serverTls } from "../../agent/control/server-tls.ts";
-import { WebSocketTransport } from "../../agent/control/websocket-transport.ts";
-import { systemClock, systemTimers } from "../../agent/os/clock.ts";
+import { DiskIdentityFiles } from "../../agent/control/identity/identity-files.ts";
+import { joinHost } from "../../agent/control/identity/join.ts";
+import { WebSocketTransport } from "../../agent/control/session/websocket-transport.ts";
+import { readHostState } from "../../agent/control/state/host-state.ts";
+import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import {
   createCsr,
   createIntermediate,

@@ -2,9 +2,9 @@
 // network cuts writes and reads at random bytes. `IRONMESH_SEEDS=5000` runs more, from `IRONMESH_FIRST_SEED` on.
 import { expect, test } from "bun:test";
 import type { Random } from "../../agent/base/clock.ts";
-import type { MovingHost } from "../support/moving-host.ts";
-import { type Kind, MovingMesh } from "../support/moving-mesh.ts";
-import type { TextEnd } from "../support/text-stream.ts";
+import type { TextEnd } from "../support/base/text-stream.ts";
+import type { MovingHost } from "../support/mesh/moving-host.ts";
+import { type Kind, MovingMesh } from "../support/mesh/moving-mesh.ts";
 
 const SEEDS = Number(process.env["IRONMESH_SEEDS"] ?? 12);
 const FIRST = Number(process.env["IRONMESH_FIRST_SEED"] ?? 1);

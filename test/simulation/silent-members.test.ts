@@ -5,7 +5,7 @@ import { FollowUps } from "../../agent/membership/follow-ups.ts";
 import type { Member } from "../../agent/membership/member.ts";
 import { MemberTable } from "../../agent/membership/member-table.ts";
 import { Roster } from "../../agent/membership/roster.ts";
-import { VirtualClock } from "../support/virtual-clock.ts";
+import { VirtualClock } from "../support/base/virtual-clock.ts";
 import { type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";
 
 const poolOf = (members: number): SimulatedPool =>

@@ -1,25 +1,25 @@
 // One config server and its agents as they are, but for sockets, disks, signatures and time. The server's store survives its
 // restarts, an agent's disk survives the agent's. Everything random comes from the seed.
 import { SUPPORTED_KINDS } from "../../agent/api/resource.ts";
-import type { Manifest, SignedManifest } from "../../agent/api/session.ts";
+import type { Manifest, SignedManifest } from "../../agent/api/session/session.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { err, ok } from "../../agent/base/result.ts";
-import { ConfigPlane, isLower, type Position } from "../../agent/control/config-plane.ts";
-import { parseManifest } from "../../agent/control/manifest.ts";
-import { ServerSession } from "../../agent/control/server-session.ts";
+import { ConfigPlane, isLower, type Position } from "../../agent/control/config/applier.ts";
 import type {
   CompiledSources,
   SnapshotStore,
   Sources,
-} from "../../agent/control/snapshot-store.ts";
+} from "../../agent/control/config/snapshot-store.ts";
+import { parseManifest } from "../../agent/control/session/manifest.ts";
+import { ServerSession } from "../../agent/control/session/server-session.ts";
 import { compile } from "../../agent/policy/compile/compile.ts";
 import type { Snapshot } from "../../agent/policy/snapshot.ts";
 import { EmbeddedCatalog } from "../../registry/catalog/embedded.ts";
+import { Mesh } from "../../registry/changes/mesh.ts";
 import { Hub } from "../../registry/push/hub.ts";
-import { Mesh } from "../../registry/push/mesh.ts";
 import { SqliteStore } from "../../registry/store/sqlite.ts";
-import { VirtualClock } from "../support/virtual-clock.ts";
+import { VirtualClock } from "../support/base/virtual-clock.ts";
 import { SimulatedNetwork } from "./simulated-network.ts";
 
 const TRUST_DOMAIN = "mesh.test";

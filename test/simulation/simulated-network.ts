@@ -5,9 +5,9 @@ import type {
   Connection,
   ConnectionEvents,
   Transport,
-} from "../../agent/control/server-session.ts";
+} from "../../agent/control/session/server-session.ts";
 import type { AgentSession, SessionSocket } from "../../registry/push/agent-session.ts";
-import type { VirtualClock } from "../support/virtual-clock.ts";
+import type { VirtualClock } from "../support/base/virtual-clock.ts";
 
 export interface LinkConfig {
   readonly delayMaxMs: number;

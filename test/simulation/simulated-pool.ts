@@ -8,7 +8,7 @@ import type { MemberView } from "../../agent/membership/member.ts";
 import type { HeartbeatSeat } from "../../agent/membership/neighbours.ts";
 import { type MemberAddress, Roster } from "../../agent/membership/roster.ts";
 import { Swim } from "../../agent/membership/swim.ts";
-import { VirtualClock } from "../support/virtual-clock.ts";
+import { VirtualClock } from "../support/base/virtual-clock.ts";
 
 /** How long agents wait for an answer by stream. */
 const STREAM_MS = 3_000;
@@ -213,7 +213,7 @@ export class SimulatedNode implements GossipNet {
     const run = (): void => {
       if (this.#heartbeats !== heartbeats) return; // it crashed
       if (clock.nowMs() >= heartbeats.dueMs - HEARTBEAT_SOONER_MS) heartbeats.run();
-      // Up to so much sooner, as by a thread that serves requests (os/loop.ts), or a little later.
+      // Up to so much sooner, as by a thread that serves requests (agent/os/loop/loop.ts), or a little later.
       const variesMs = (this.#pool.random.unit() - 0.75) * HEARTBEAT_SOONER_MS;
       const dueMs = heartbeats.dueMs - clock.nowMs() + variesMs;
       timers.after(Math.max(1, Math.min(dueMs, HEARTBEAT_MS)), run);

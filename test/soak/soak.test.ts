@@ -2,9 +2,9 @@
 // memory and in descriptors stays flat, nothing comes back wrong, and what is left at the end is what was there at the start. In the full
 // tier only; IRONMESH_SOAK_SECONDS sets how long, and asks for it anywhere.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
-import { type Member, Mesh } from "../e2e/mesh.ts";
-import { UID } from "../e2e/ports.ts";
-import { canRun, eventually } from "../support/hosts.ts";
+import { type Member, Mesh } from "../e2e/support/mesh.ts";
+import { UID } from "../e2e/support/ports.ts";
+import { canRun, eventually } from "../support/hosts/hosts.ts";
 import type { SoakOutcome } from "./soak-load.ts";
 
 const asked = process.env["IRONMESH_SOAK_SECONDS"];

@@ -1,13 +1,13 @@
 // From bare machines with PostgreSQL and Apache to a graph with locks in four commands: join, adopt --observe, adopt --apply, edges. In between,
 // steps are sabotaged, and the dead-man's switch is tried with its systemd units and a real reboot.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import type { GraphView } from "../../agent/api/edges.ts";
-import { ADDRESS, eventually } from "../support/hosts.ts";
-import { canBoot, type Machine } from "./machine.ts";
-import { installServer } from "./mesh.ts";
+import type { GraphView } from "../../agent/api/session/edges.ts";
+import { ADDRESS, eventually } from "../support/hosts/hosts.ts";
 import { Company, type Outcome } from "./probes/company.ts";
 import { imageOf } from "./probes/habit.ts";
 import { programs } from "./probes/programs.ts";
+import { canBoot, type Machine } from "./support/machine.ts";
+import { installServer } from "./support/mesh.ts";
 
 setDefaultTimeout(900_000); // the first hook may make the image
 const isHere = canBoot("adopt");

@@ -3,9 +3,9 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { chmodSync, readFileSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
-import { type Finished, run, runOrThrow } from "../../cli/demo/shell.ts";
-import { ADDRESS, eventually, Hosts } from "../support/hosts.ts";
-import { canBoot, Machine } from "./machine.ts";
+import { type Finished, run, runOrThrow } from "../../cli/demo/lab/shell.ts";
+import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
+import { canBoot, Machine } from "./support/machine.ts";
 
 setDefaultTimeout(900_000);
 const isHere = canBoot("the Ansible roles", ["ansible-playbook", "ansible-lint", "ssh-keygen"]);

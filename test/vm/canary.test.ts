@@ -4,12 +4,12 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { copyFileSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
-import { run, runOrThrow } from "../../cli/demo/shell.ts";
-import { ADDRESS, eventually, Hosts } from "../support/hosts.ts";
-import { callsOf } from "./calls.ts";
-import { canBoot, Machine } from "./machine.ts";
-import { joinToken, REVIEWS_AND_CALLER, RUNTIME, shareRuntime } from "./mesh.ts";
-import { testPackages } from "./test-packages.ts";
+import { run, runOrThrow } from "../../cli/demo/lab/shell.ts";
+import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
+import { callsOf } from "./support/calls.ts";
+import { canBoot, Machine } from "./support/machine.ts";
+import { joinToken, REVIEWS_AND_CALLER, RUNTIME, shareRuntime } from "./support/mesh.ts";
+import { testPackages } from "./support/test-packages.ts";
 
 setDefaultTimeout(900_000);
 const isHere = canBoot("canary upgrades", ["dpkg-deb", "rpmbuild", "ansible-playbook"]);

@@ -4,10 +4,10 @@ import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { runOrThrow } from "../../cli/demo/shell.ts";
+import { runOrThrow } from "../../cli/demo/lab/shell.ts";
 import { digest } from "../../systemd/packages/packages.ts";
-import { cached } from "./cached.ts";
-import { canBoot } from "./machine.ts";
+import { cached } from "./support/cached.ts";
+import { canBoot } from "./support/machine.ts";
 
 const how = { timeoutMs: 1_500_000 };
 setDefaultTimeout(how.timeoutMs);

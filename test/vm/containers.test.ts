@@ -1,10 +1,10 @@
 // Containers of Debian's own Docker and podman: Workloads that name them, whom they call, and who calls them. Machine b runs the containers and a service that
 // tells each caller who it is; c runs the config server and what they call on another host.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import { ADDRESS, eventually, Hosts } from "../support/hosts.ts";
-import type { ImageRecipe } from "./base-image.ts";
-import { canBoot, Machine } from "./machine.ts";
-import { installServer, joinToken, RUNTIME, shareRuntime } from "./mesh.ts";
+import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
+import type { ImageRecipe } from "./support/base-image.ts";
+import { canBoot, Machine } from "./support/machine.ts";
+import { installServer, joinToken, RUNTIME, shareRuntime } from "./support/mesh.ts";
 
 setDefaultTimeout(900_000); // the first hook may make the image
 const isHere = canBoot("containers by name");

@@ -3,9 +3,9 @@
 // config server and is the switch, b the called services, a the callers.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readFileSync } from "node:fs";
-import { ADDRESS, eventually, Hosts } from "../support/hosts.ts";
-import { canBoot, Machine } from "./machine.ts";
-import { installServer, joinToken, RUNTIME, shareRuntime } from "./mesh.ts";
+import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
+import { canBoot, Machine } from "./support/machine.ts";
+import { installServer, joinToken, RUNTIME, shareRuntime } from "./support/mesh.ts";
 
 setDefaultTimeout(900_000); // the first hook may make the base image
 const isHere = canBoot("UDP between machines", ["dig", "tcpdump"]);

@@ -4,13 +4,13 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { copyFileSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { HostView } from "../../agent/api/operator-api.ts";
-import { runOrThrow } from "../../cli/demo/shell.ts";
-import { ADDRESS, eventually, Hosts } from "../support/hosts.ts";
-import type { ImageRecipe } from "./base-image.ts";
-import { canBoot, Machine } from "./machine.ts";
-import { installServer, shareRuntime } from "./mesh.ts";
-import { testPackages } from "./test-packages.ts";
+import type { HostView } from "../../agent/api/operator/operator-api.ts";
+import { runOrThrow } from "../../cli/demo/lab/shell.ts";
+import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
+import type { ImageRecipe } from "./support/base-image.ts";
+import { canBoot, Machine } from "./support/machine.ts";
+import { installServer, shareRuntime } from "./support/mesh.ts";
+import { testPackages } from "./support/test-packages.ts";
 
 setDefaultTimeout(900_000); // the first hook may make the base images
 const isHere = canBoot("first boot", ["dpkg-deb", "rpmbuild"]);

@@ -4,10 +4,10 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { copyFileSync, mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { runOrThrow } from "../../cli/demo/shell.ts";
-import { type HostName, Hosts } from "../support/hosts.ts";
-import { canBoot, Machine } from "./machine.ts";
-import { slowNetwork } from "./mesh.ts";
+import { runOrThrow } from "../../cli/demo/lab/shell.ts";
+import { type HostName, Hosts } from "../support/hosts/hosts.ts";
+import { canBoot, Machine } from "./support/machine.ts";
+import { slowNetwork } from "./support/mesh.ts";
 
 setDefaultTimeout(900_000); // the first hook may make the base image
 const isHere = canBoot("first steps", ["dpkg-deb", "rpmbuild"]);

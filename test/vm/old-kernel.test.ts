@@ -4,9 +4,9 @@ import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { run, runOrThrow } from "../../cli/demo/shell.ts";
-import { cached } from "./cached.ts";
-import { canBoot } from "./machine.ts";
+import { run, runOrThrow } from "../../cli/demo/lab/shell.ts";
+import { cached } from "./support/cached.ts";
+import { canBoot } from "./support/machine.ts";
 
 const TIMEOUT_MS = 1_500_000;
 setDefaultTimeout(TIMEOUT_MS);

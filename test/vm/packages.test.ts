@@ -4,14 +4,14 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { copyFileSync, mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { runOrThrow } from "../../cli/demo/shell.ts";
+import { runOrThrow } from "../../cli/demo/lab/shell.ts";
 import { digest } from "../../systemd/packages/packages.ts";
-import { eventually, Hosts } from "../support/hosts.ts";
-import type { ImageRecipe } from "./base-image.ts";
-import { callsOf } from "./calls.ts";
-import { filesOf } from "./files.ts";
-import { canBoot, Machine } from "./machine.ts";
-import { joinToken, operator, REVIEWS_AND_CALLER, RUNTIME, shareRuntime } from "./mesh.ts";
+import { eventually, Hosts } from "../support/hosts/hosts.ts";
+import type { ImageRecipe } from "./support/base-image.ts";
+import { callsOf } from "./support/calls.ts";
+import { filesOf } from "./support/files.ts";
+import { canBoot, Machine } from "./support/machine.ts";
+import { joinToken, operator, REVIEWS_AND_CALLER, RUNTIME, shareRuntime } from "./support/mesh.ts";
 
 setDefaultTimeout(900_000); // builds packages, and perhaps the base image
 const isHere = canBoot("packages", ["dpkg-deb", "rpmbuild"]);

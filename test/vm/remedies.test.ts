@@ -1,11 +1,11 @@
 // `meshctl check` prints what to do. Here a machine gets each fault, somebody does what check prints and nothing else, and check then
 // finds the machine in order.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import type { Finding } from "../../cli/check/finding.ts";
-import { eventually, Hosts } from "../support/hosts.ts";
-import { canBoot, Machine } from "./machine.ts";
-import { installServer, joinToken, shareRuntime } from "./mesh.ts";
-import { FAULTS, type Fault } from "./remedies.ts";
+import type { Finding } from "../../cli/host/finding.ts";
+import { eventually, Hosts } from "../support/hosts/hosts.ts";
+import { canBoot, Machine } from "./support/machine.ts";
+import { installServer, joinToken, shareRuntime } from "./support/mesh.ts";
+import { FAULTS, type Fault } from "./support/remedies.ts";
 
 setDefaultTimeout(900_000); // the first hook may make the base image
 const isHere = canBoot("remedies of meshctl check");

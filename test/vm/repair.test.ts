@@ -1,9 +1,9 @@
 // Firewalls and network managers as Debian ships them, used as administrators do, on a booted machine with an agent. A program calls a service of the mesh by name
-// all the while, so every part is needed: names, routes, rules. test/e2e/repair.test.ts tries more kinds of changes, without the programs.
+// all the while, so every part is needed: names, routes, rules. test/e2e/hosts/repair.test.ts tries more kinds of changes, without the programs.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import { ADDRESS, eventually, Hosts } from "../support/hosts.ts";
-import { canBoot, Machine } from "./machine.ts";
-import { installServer, joinToken, operator, RUNTIME, shareRuntime } from "./mesh.ts";
+import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
+import { canBoot, Machine } from "./support/machine.ts";
+import { installServer, joinToken, operator, RUNTIME, shareRuntime } from "./support/mesh.ts";
 
 setDefaultTimeout(900_000); // the first hook may make the image
 const isHere = canBoot("repairs after other programs");

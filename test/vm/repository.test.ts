@@ -12,10 +12,10 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { type Finished, run } from "../../cli/demo/shell.ts";
+import { type Finished, run } from "../../cli/demo/lab/shell.ts";
 import { ARCHITECTURES } from "../../systemd/packages/packages.ts";
-import { canBoot } from "./machine.ts";
-import { testPackages } from "./test-packages.ts";
+import { canBoot } from "./support/machine.ts";
+import { testPackages } from "./support/test-packages.ts";
 
 setDefaultTimeout(300_000);
 const isHere = canBoot("the repository", [

@@ -1,10 +1,10 @@
 // A program that opened its socket as root and then became another user, as nginx's workers have one for `error_log syslog:`. `meshctl check` names it,
 // and its advice makes it the Workload that it should be.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import type { Finding } from "../../cli/check/finding.ts";
-import { eventually, Hosts } from "../support/hosts.ts";
-import { canBoot, Machine } from "./machine.ts";
-import { installServer, joinToken, operator } from "./mesh.ts";
+import type { Finding } from "../../cli/host/finding.ts";
+import { eventually, Hosts } from "../support/hosts/hosts.ts";
+import { canBoot, Machine } from "./support/machine.ts";
+import { installServer, joinToken, operator } from "./support/mesh.ts";
 
 setDefaultTimeout(900_000); // the first hook may make the base image
 const isHere = canBoot("sockets that root opened");

@@ -1,11 +1,11 @@
 // The life of an agent as a service, on machines that boot: installed by one command, killed, hung, rebooted, cut from power, removed.
 // Machine c runs the config server, a an app, b its callers.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import type { Finding } from "../../cli/check/finding.ts";
-import { eventually, Hosts } from "../support/hosts.ts";
-import { type Calls, callsOf } from "./calls.ts";
-import { filesOf } from "./files.ts";
-import { canBoot, Machine } from "./machine.ts";
+import type { Finding } from "../../cli/host/finding.ts";
+import { eventually, Hosts } from "../support/hosts/hosts.ts";
+import { type Calls, callsOf } from "./support/calls.ts";
+import { filesOf } from "./support/files.ts";
+import { canBoot, Machine } from "./support/machine.ts";
 import {
   installServer,
   joinToken,
@@ -14,7 +14,7 @@ import {
   RUNTIME,
   shareRuntime,
   slowNetwork,
-} from "./mesh.ts";
+} from "./support/mesh.ts";
 
 setDefaultTimeout(900_000); // the first hook may make the base image
 const isHere = canBoot("the agent as a service");

@@ -2,10 +2,10 @@
 // Machine a runs the servers, b the clients (probes/sessions.py), c the config server. RabbitMQ is a cluster of a and b.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readFileSync } from "node:fs";
-import { ADDRESS, eventually, Hosts } from "../support/hosts.ts";
-import type { ImageRecipe } from "./base-image.ts";
-import { canBoot, Machine } from "./machine.ts";
-import { installServer, joinToken, operator, RUNTIME, shareRuntime } from "./mesh.ts";
+import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
+import type { ImageRecipe } from "./support/base-image.ts";
+import { canBoot, Machine } from "./support/machine.ts";
+import { installServer, joinToken, operator, RUNTIME, shareRuntime } from "./support/mesh.ts";
 
 setDefaultTimeout(900_000); // the first hook may make the image
 const isHere = canBoot("sessions through upgrades and restarts");

@@ -1,7 +1,7 @@
 // Who called a port: a user or a container where the calling host was observed too, an address elsewhere.
 import ipaddr from "ipaddr.js";
-import type { Observation } from "../../api/observation.ts";
-import type { Caller, ProposedWorkload } from "../../api/proposal.ts";
+import type { Observation } from "../../api/operator/observation.ts";
+import type { Caller, ProposedWorkload } from "../../api/operator/proposal.ts";
 
 export interface Owner {
   readonly uid: number;

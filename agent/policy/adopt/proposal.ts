@@ -1,12 +1,12 @@
 // From observations of some hosts to a description of what runs there: the workloads, and the least access that their callers need. Pure.
-import type { Listener, Observation } from "../../api/observation.ts";
+import type { Listener, Observation } from "../../api/operator/observation.ts";
 import type {
   Caller,
   LeftAlone,
   Proposal,
   ProposedPort,
   ProposedWorkload,
-} from "../../api/proposal.ts";
+} from "../../api/operator/proposal.ts";
 import {
   accountOf,
   Callers,

@@ -1,6 +1,6 @@
 // A port's protocol, from the first bytes of its connections. One connection that is not HTTP makes the port opaque, because the agent would refuse it.
-import { OPENINGS, type Opening } from "../../api/observation.ts";
-import type { ProposedPort } from "../../api/proposal.ts";
+import { OPENINGS, type Opening } from "../../api/operator/observation.ts";
+import type { ProposedPort } from "../../api/operator/proposal.ts";
 
 export type Openings = { readonly [opening in Opening]?: number };
 

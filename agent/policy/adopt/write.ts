@@ -1,5 +1,10 @@
 // The proposal as a file for people: resources, and above each line what was seen.
-import type { Proposal, ProposedPort, ProposedWorkload, Watch } from "../../api/proposal.ts";
+import type {
+  Proposal,
+  ProposedPort,
+  ProposedWorkload,
+  Watch,
+} from "../../api/operator/proposal.ts";
 
 /** Quoted unless it is a plain word. */
 const text = (value: string): string =>

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
-import type { ResourceDocument } from "../../api/session.ts";
-import { PortBook, SlotBook } from "./books.ts";
+import type { ResourceDocument } from "../../api/session/session.ts";
 import { type CompileInput, compile } from "./compile.ts";
+import { PortBook, SlotBook } from "./inputs/allocators.ts";
 
 test("a kind that this version does not know is named, closes what it may guard, and the rest is compiled", () => {
   const gadget: ResourceDocument = {

@@ -3,18 +3,18 @@
 // not to be run, and what it touches fails closed all the same.
 
 import { NETWORK, networksOfHosts } from "../../api/networks.ts";
+import { hostIdentity, SYSTEM_NAMESPACE } from "../../api/schema/spiffe.ts";
 import type {
   CatalogEndpoint,
   CatalogService,
   MeshSettings,
   ResourceDocument,
-} from "../../api/session.ts";
-import { hostIdentity, SYSTEM_NAMESPACE } from "../../api/spiffe.ts";
+} from "../../api/session/session.ts";
 import type { Problem } from "../../base/result.ts";
-import { canonicalAddress } from "../address-block.ts";
-import { namespaceOf } from "../exported.ts";
-import { dnsNames, HostBook, meshHost } from "../hosts.ts";
-import { isPublicTopLevel } from "../public-top-level.ts";
+import { canonicalAddress } from "../match/address-block.ts";
+import { namespaceOf } from "../match/exported.ts";
+import { dnsNames, HostBook, meshHost } from "../match/hosts.ts";
+import { isPublicTopLevel } from "../match/public-top-level.ts";
 import {
   hasNoProcess,
   type LocalWorkload,
@@ -23,31 +23,31 @@ import {
   type ServicePort,
   type Snapshot,
 } from "../snapshot.ts";
-import { compileAuthorities } from "./authorities.ts";
-import { BackendTlsPolicies } from "./backend-tls.ts";
-import type { PortDraft, SlotDraft } from "./books.ts";
-import { Clusters } from "./clusters.ts";
-import { ConnectionRoutes } from "./connection-routes.ts";
-import { DestinationRules } from "./destination-rules.ts";
-import { compileGateways } from "./gateways.ts";
-import { HttpRoutes } from "./http-route-hosts.ts";
-import { withIngress } from "./ingress.ts";
-import { servedGateways } from "./listeners.ts";
-import { outboundPolicyOf, pathNormalizationOf } from "./mesh-config.ts";
-import { withNamesBelow } from "./names-below.ts";
-import { Neighbours } from "./neighbours.ts";
-import { Networks } from "./networks.ts";
-import { PeerAuthentications } from "./peer-authentication.ts";
-import { dataThreadsOf } from "./proxy-config.ts";
-import { ReferenceGrants } from "./reference-grants.ts";
-import { Rollouts } from "./rollouts.ts";
-import { Routes } from "./routes.ts";
-import { collectServices, type PortSource, type ServiceSource } from "./services.ts";
-import { markUnseen, Sights } from "./sight.ts";
-import { ProblemList, type Sources, sortSources } from "./sources.ts";
-import { Telemetries } from "./telemetry.ts";
-import { compileUdpGateways } from "./udp-gateways.ts";
-import { compileWorkloads, localWorkloads, mtlsOf } from "./workloads.ts";
+import { compileGateways } from "./gateways/gateways.ts";
+import { compileUdpGateways } from "./gateways/udp-gateways.ts";
+import type { PortDraft, SlotDraft } from "./inputs/allocators.ts";
+import { outboundPolicyOf, pathNormalizationOf } from "./inputs/mesh-config.ts";
+import { dataThreadsOf } from "./inputs/proxy-config.ts";
+import { ReferenceGrants } from "./inputs/reference-grants.ts";
+import { ProblemList, type Sources, sortSources } from "./inputs/sources.ts";
+import { ConnectionRoutes } from "./routes/connection-routes.ts";
+import { HttpRoutes } from "./routes/http-route-hosts.ts";
+import { servedGateways } from "./routes/listeners.ts";
+import { Rollouts } from "./routes/rollouts.ts";
+import { Routes } from "./routes/routes.ts";
+import { Neighbours } from "./services/auto-passthrough.ts";
+import { BackendTlsPolicies } from "./services/backend-tls.ts";
+import { Clusters } from "./services/clusters.ts";
+import { DestinationRules } from "./services/destination-rules.ts";
+import { Networks } from "./services/networks.ts";
+import { PeerAuthentications } from "./services/peer-authentication.ts";
+import { collectServices, type PortSource, type ServiceSource } from "./services/services.ts";
+import { markUnseen, Sights } from "./services/sidecar-scope.ts";
+import { withNamesBelow } from "./services/wildcard-hosts.ts";
+import { compileAuthorities } from "./workloads/ext-authz.ts";
+import { withIngress } from "./workloads/ingress.ts";
+import { Telemetries } from "./workloads/telemetry.ts";
+import { compileWorkloads, localWorkloads, mtlsOf } from "./workloads/workloads.ts";
 
 export interface CompileInput {
   readonly epoch: number;

@@ -1,10 +1,11 @@
 // Who is who, for questions in the words that people have at hand: what a name may mean, and what it is then.
-import type { ExplainRefusal } from "../../api/explain.ts";
-import { parseSpiffeId, spiffeIdOf } from "../../api/spiffe.ts";
-import { suggest } from "../../api/suggest.ts";
-import type { GatewayAddress } from "../../base/net.ts";
+
+import { parseSpiffeId, spiffeIdOf } from "../../api/schema/spiffe.ts";
+import { suggest } from "../../api/schema/suggest.ts";
+import type { ExplainRefusal } from "../../api/session/explain.ts";
+import type { GatewayAddress } from "../../base/net/net.ts";
 import { err, ok, type Result } from "../../base/result.ts";
-import { principalOf } from "../identity-parts.ts";
+import { principalOf } from "../authz/identity-parts.ts";
 import type { LocalWorkload } from "../snapshot.ts";
 
 export interface KnownWorkload {

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { serverWorkload, snapshot } from "../../../test/support/mesh-fixture.ts";
-import { DECISION_ANSWER_CHARS_MAX, type DecisionRecord } from "../../api/decisions.ts";
+import { serverWorkload, snapshot } from "../../../test/support/mesh/mesh-fixture.ts";
+import { DECISION_ANSWER_CHARS_MAX, type DecisionRecord } from "../../api/session/decisions.ts";
 import type { AuthorizationRule } from "../authorization-rules.ts";
 import { explainDecision } from "./explain-decision.ts";
 

@@ -3,16 +3,16 @@ import {
   DECISION_ANSWER_CHARS_MAX,
   type DecisionAnswer,
   type DecisionRecord,
-} from "../../api/decisions.ts";
-import type { Explanation } from "../../api/explain.ts";
-import { reachedPort } from "../clauses.ts";
+} from "../../api/session/decisions.ts";
+import type { Explanation } from "../../api/session/explain.ts";
+import { reachedPort } from "../authz/clauses.ts";
+import { userIn } from "../authz/recorded-claims.ts";
 import { portOf } from "../gateway-ports.ts";
-import { userIn } from "../kept-user.ts";
 import type { RequestView } from "../request-view.ts";
 import type { InboundPort, LocalWorkload, Snapshot } from "../snapshot.ts";
+import { refusalText } from "./denial-messages.ts";
 import { explain, limitPath } from "./explain.ts";
 import type { Question } from "./question.ts";
-import { refusalText } from "./refusal-words.ts";
 
 export interface Recorded {
   readonly record: DecisionRecord;

@@ -10,9 +10,9 @@ import {
   request,
   STRANGER,
   STRICT,
-} from "../../../test/support/policy-calls.ts";
+} from "../../../test/support/policy/policy-calls.ts";
 import { checkResource } from "../../api/parse-resource.ts";
-import type { AuthorizationPolicySpec } from "../../api/security.ts";
+import type { AuthorizationPolicySpec } from "../../api/security/security.ts";
 import { explain } from "./explain.ts";
 
 const ONLY_PAGE: Policies = {

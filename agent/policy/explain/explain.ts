@@ -6,15 +6,15 @@ import {
   type Explanation,
   SHOWN_POLICIES_MAX,
   SHOWN_RULES_MAX,
-} from "../../api/explain.ts";
-import type { Authority } from "../authority.ts";
+} from "../../api/session/explain.ts";
 import type { Authorization, AuthorizationRules } from "../authorization-rules.ts";
-import { authorizationFor } from "../authorize.ts";
-import { type Action, barePath, operationMiss } from "../clauses.ts";
+import { authorizationFor } from "../authz/authorize.ts";
+import { type Action, barePath, operationMiss } from "../authz/clauses.ts";
+import type { Authority } from "../ext-authz-provider.ts";
 import type { InboundPort, RateLimit } from "../snapshot.ts";
-import { whatWouldAdmit } from "./admit.ts";
 import { type Judged, type Question, type RuleOutcome, ruleOutcome } from "./question.ts";
 import { operationMisses, traceRule } from "./rule-trace.ts";
+import { whatWouldAdmit } from "./suggest-edit.ts";
 
 export function explain(called: Judged, port: InboundPort, question: Question): Explanation {
   const authorization = authorizationFor(called.authorization, {

@@ -7,9 +7,9 @@ import type {
   OperationMatch,
   SourceMatch,
 } from "../authorization-rules.ts";
-import { type Action, type Asked, AUTHORITY, type RulePart, ruleMiss } from "../clauses.ts";
-import { FORWARDED_FOR } from "../client-address.ts";
-import { claimName } from "../kept-user.ts";
+import { type Action, type Asked, AUTHORITY, type RulePart, ruleMiss } from "../authz/clauses.ts";
+import { FORWARDED_FOR } from "../authz/client-address.ts";
+import { claimName } from "../authz/recorded-claims.ts";
 import type { LocalWorkload } from "../snapshot.ts";
 
 /** The workload that is called, as the compiler left it. */

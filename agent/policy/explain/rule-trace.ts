@@ -5,7 +5,7 @@ import {
   SHOWN_ALTERNATIVES_MAX,
   SHOWN_CHARS_MAX,
   SHOWN_PATTERNS_MAX,
-} from "../../api/explain.ts";
+} from "../../api/session/explain.ts";
 import { unreachable } from "../../base/assert.ts";
 import type {
   AuthorizationRule,
@@ -21,7 +21,7 @@ import {
   type RulePart,
   type SourceClause,
   sourceMiss,
-} from "../clauses.ts";
+} from "../authz/clauses.ts";
 import { fieldNotKept, isNotKept, type Question, type RuleOutcome } from "./question.ts";
 
 /** What failed first, as ruleMiss() says; of sources and operations what failed first in each. */

@@ -1,5 +1,5 @@
 // Who is who as one host's agent knows it: its own workloads with all that holds for them, and of others what it dials.
-import { hostIdentity } from "../../api/spiffe.ts";
+import { hostIdentity } from "../../api/schema/spiffe.ts";
 import type { Snapshot } from "../snapshot.ts";
 import type { Directory, KnownWorkload } from "./directory.ts";
 

@@ -1,5 +1,7 @@
 // Envoy's CheckRequest (envoy/service/auth/v3/attribute_context.proto), as the head at hand says it. Fields are written from the last to the
-// first (protobuf-writer.ts).
+// first (agent/protocol/protobuf/writer.ts).
+
+import { ProtobufWriter } from "../protobuf/writer.ts";
 import {
   type Check,
   type CheckedBody,
@@ -7,7 +9,6 @@ import {
   type Field,
   PARTIAL_BODY,
 } from "./check.ts";
-import { ProtobufWriter } from "./protobuf-writer.ts";
 
 const METADATA_CONTEXT = 11;
 const ROUTE_METADATA_CONTEXT = 13;

@@ -1,8 +1,8 @@
 // Envoy's CheckResponse (envoy/service/auth/v3/external_auth.proto). What cannot be done exactly as the authority says is refused, never
 // left out: it may be what the request was let through for.
 import { err, ok, type Result } from "../../base/result.ts";
+import { ProtobufReader } from "../protobuf/reader.ts";
 import { type CheckAnswer, type Field, isEditable, isFieldValue, NO_EDITS } from "./check.ts";
-import { ProtobufReader } from "./protobuf-reader.ts";
 
 /** Fields in one answer. */
 const EDITS_MAX = 256;

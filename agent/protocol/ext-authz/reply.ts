@@ -4,8 +4,8 @@ import { err, ok, type Result } from "../../base/result.ts";
 import { grpcStatusOfHttp, statusInHead, statusInTrailers } from "../grpc.ts";
 import { BodyReader } from "../http1/body.ts";
 import { HEAD_LIMITS, type ResponseHead } from "../http1/head.ts";
+import { NEED_MORE } from "../http1/parse-error.ts";
 import { readResponseHead } from "../http1/read-response.ts";
-import { NEED_MORE } from "../http1/refusal.ts";
 
 export interface Reply {
   /** Valid as long as the bytes that it was read from. */

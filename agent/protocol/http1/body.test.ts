@@ -1,8 +1,8 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { bytesOfLatin1, dechunkNaively, latin1 } from "../../../test/support/naive-http1.ts";
+import { bytesOfLatin1, dechunkNaively, latin1 } from "../../../test/support/http/naive-http1.ts";
 import { BodyReader } from "./body.ts";
-import { NEED_MORE, refusalOf } from "./refusal.ts";
+import { NEED_MORE, refusalOf } from "./parse-error.ts";
 
 const CHUNKED = { bodyKind: "chunked", contentLength: -1 } as const;
 

@@ -12,7 +12,7 @@ import {
   REFUSED_CHUNK_EXTENSION,
   REFUSED_CHUNK_SIZE,
   REFUSED_TRAILER,
-} from "./refusal.ts";
+} from "./parse-error.ts";
 
 /** Hexadecimal digits of one chunk's size, leading zeros too. */
 const SIZE_DIGITS_MAX = 12;

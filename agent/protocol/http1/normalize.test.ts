@@ -1,10 +1,10 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { bytesOfLatin1, latin1 } from "../../../test/support/naive-http1.ts";
+import { bytesOfLatin1, latin1 } from "../../../test/support/http/naive-http1.ts";
 import { HEAD_LIMITS, RequestHead } from "./head.ts";
 import { normalizeTarget, type PathNormalization } from "./normalize.ts";
+import { refusalOf } from "./parse-error.ts";
 import { readRequestHead } from "./read-request.ts";
-import { refusalOf } from "./refusal.ts";
 
 const head = new RequestHead();
 const PADDING = "before";

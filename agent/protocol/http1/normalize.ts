@@ -12,7 +12,7 @@ import {
   UNRESERVED,
 } from "./grammar.ts";
 import type { RequestHead } from "./head.ts";
-import { REFUSED_TARGET } from "./refusal.ts";
+import { REFUSED_TARGET } from "./parse-error.ts";
 
 /** Each does more than the one before. `strict` is none of Istio's: it also refuses what servers read in different ways, path parameters
  *  (`/admin;x=1`) and what is encoded twice (`/%2561dmin`). */

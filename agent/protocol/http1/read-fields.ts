@@ -19,7 +19,7 @@ import {
   REFUSED_UPGRADE,
   REFUSED_VERSION,
   REFUSED_VERSION_SYNTAX,
-} from "./refusal.ts";
+} from "./parse-error.ts";
 import { TokenList } from "./token-list.ts";
 
 const bytesOf = (text: string): Uint8Array => Uint8Array.from(text, (c) => c.charCodeAt(0));

@@ -1,9 +1,9 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { bytesOfLatin1 } from "../../../test/support/naive-http1.ts";
+import { bytesOfLatin1 } from "../../../test/support/http/naive-http1.ts";
 import { HEAD_LIMITS, RequestHead } from "./head.ts";
+import { NEED_MORE, refusalOf } from "./parse-error.ts";
 import { isWorthReading, readRequestHead } from "./read-request.ts";
-import { NEED_MORE, refusalOf } from "./refusal.ts";
 
 const head = new RequestHead(100, ["x-forwarded-client-cert"]);
 

@@ -2,7 +2,6 @@
 import { isAuthority, isHostAndPort } from "./authority.ts";
 import { isName, isSame, METHOD, QUERY, TARGET } from "./grammar.ts";
 import type { HeadLimits, RequestHead } from "./head.ts";
-import { applyConnection, readFields, readLineEnd, readVersion } from "./read-fields.ts";
 import {
   NEED_MORE,
   REFUSED_CONNECT,
@@ -16,7 +15,8 @@ import {
   REFUSED_TARGET,
   REFUSED_TARGET_TOO_LONG,
   REFUSED_VERSION_SYNTAX,
-} from "./refusal.ts";
+} from "./parse-error.ts";
+import { applyConnection, readFields, readLineEnd, readVersion } from "./read-fields.ts";
 
 const SP = 32;
 const CR = 13;

@@ -2,14 +2,14 @@
 // grammar as what clients send; refused, it becomes a 502.
 import { FIELD_VALUE } from "./grammar.ts";
 import type { BodyKind, HeadLimits, ResponseHead } from "./head.ts";
-import { applyConnection, readFields, readLineEnd, readVersion } from "./read-fields.ts";
 import {
   NEED_MORE,
   REFUSED_FRAMING,
   REFUSED_HEAD_TOO_LONG,
   REFUSED_STATUS_LINE,
   REFUSED_UPGRADE,
-} from "./refusal.ts";
+} from "./parse-error.ts";
+import { applyConnection, readFields, readLineEnd, readVersion } from "./read-fields.ts";
 
 const SP = 32;
 

@@ -1,14 +1,19 @@
 // The dialling side of an HTTP/2 connection: lanes on which we ask.
 import type { Timer } from "../../base/clock.ts";
-import { type CloseReason, type Stream, type StreamHandler, UNPROCESSED } from "../../base/net.ts";
-import { ClientLane } from "./client-lane.ts";
+import {
+  type CloseReason,
+  type Stream,
+  type StreamHandler,
+  UNPROCESSED,
+} from "../../base/net/net.ts";
+import { ClientLane } from "./client-virtual-connection.ts";
 import { Http2Connection } from "./connection.ts";
-import { FIELD_BYTES_MAX } from "./field-list.ts";
-import { CODE, PREFACE, SETTING, STREAM_ID_MAX } from "./frame.ts";
-import type { Lane } from "./lane.ts";
-import { LastWords } from "./last-words.ts";
-import type { Http2Deps } from "./shared-by-thread.ts";
-import type { Windows } from "./windows.ts";
+import type { Windows } from "./frames/flow-control.ts";
+import { CODE, PREFACE, SETTING, STREAM_ID_MAX } from "./frames/frame.ts";
+import { LastWords } from "./graceful-close.ts";
+import { FIELD_BYTES_MAX } from "./hpack/field-list.ts";
+import type { Http2Deps } from "./thread-state.ts";
+import type { Lane } from "./virtual-connection.ts";
 
 const SETTINGS = [
   [SETTING.enablePush, 0],

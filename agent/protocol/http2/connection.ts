@@ -1,28 +1,41 @@
-// One HTTP/2 connection, RFC 9113, of either role: its streams, which are lanes (lane.ts), the windows, and how it ends. Sans-io but for the
+// One HTTP/2 connection, RFC 9113, of either role: its streams, which are lanes (virtual-connection.ts), the windows, and how it ends. Sans-io but for the
 // Stream it is given.
 //
 //   connecting -> open -> retiring (GOAWAY sent or received, streams under way go on) -> over
 //
 // Bounds: Windows.connection bytes that were received and not shown, over all streams; those of frame-receiver.ts (what comes),
-// flood-guard.ts (what a peer makes us do for nothing) and frame-writer.ts (what it makes us send and does not read).
+// agent/protocol/http2/frames/flood-guard.ts (what a peer makes us do for nothing) and agent/protocol/http2/frames/frame-writer.ts (what it makes us send and does not read).
 
-import { type CloseReason, EDIT_ROOM, type Stream, type StreamHandler } from "../../base/net.ts";
-import type { TlsFacts } from "../../base/tls-terms.ts";
-import type { FieldList } from "./field-list.ts";
-import { codeOf } from "./field-rules.ts";
-import { CODE, FLAG, FRAME, type Frame, WINDOW_AT_FIRST, WINDOW_MAX, writeWord } from "./frame.ts";
+import {
+  type CloseReason,
+  EDIT_ROOM,
+  type Stream,
+  type StreamHandler,
+} from "../../base/net/net.ts";
+import type { TlsFacts } from "../../base/net/tls-settings.ts";
 import { FrameReceiver } from "./frame-receiver.ts";
-import { FrameWriter } from "./frame-writer.ts";
+import { codeOf } from "./frames/field-rules.ts";
+import { WINDOWS, type Windows } from "./frames/flow-control.ts";
+import {
+  CODE,
+  FLAG,
+  FRAME,
+  type Frame,
+  WINDOW_AT_FIRST,
+  WINDOW_MAX,
+  writeWord,
+} from "./frames/frame.ts";
+import { FrameWriter } from "./frames/frame-writer.ts";
+import { PeerSettings } from "./frames/peer-settings.ts";
+import { StreamHistory } from "./frames/stream-history.ts";
 import { trailerBlockBytesMax, writeTrailerBlock } from "./from-http1.ts";
-import { NO_TABLE } from "./hpack-encoder.ts";
-import type { Lane } from "./lane.ts";
+import { NO_TABLE } from "./hpack/encoder.ts";
+import type { FieldList } from "./hpack/field-list.ts";
 import { isWithin } from "./nested-input.ts";
-import { PeerSettings } from "./peer-settings.ts";
-import type { Http2Deps } from "./shared-by-thread.ts";
-import { StreamHistory } from "./stream-history.ts";
 import { StreamTable } from "./stream-table.ts";
+import type { Http2Deps } from "./thread-state.ts";
 import { headBytesMax } from "./to-http1.ts";
-import { WINDOWS, type Windows } from "./windows.ts";
+import type { Lane } from "./virtual-connection.ts";
 
 /** Content that leaves in pieces no larger, because the peer's window has no room for more, earns the peer nothing: who gives it credit by
  *  the byte makes us send a frame for each. */

@@ -1,13 +1,22 @@
 // What a peer's frames mean, and what of them is a mistake: RFC 9113 4.3, 5.1 and 6. Header blocks are put together here; whatever the
 // frames say of streams is told to the connection (connection.ts), which has them.
 //
-// Bounds: one header block of BLOCK_BYTES_MAX in at most CONTINUATIONS_MAX frames more; frames that move nothing, see flood-guard.ts.
-import { FIELD_BYTES_MAX, type FieldList } from "./field-list.ts";
-import { FloodGuard } from "./flood-guard.ts";
-import { CODE, FLAG, FRAME, type Frame, readWord, STREAM_ID_MAX, WINDOW_MAX } from "./frame.ts";
-import { type FrameEvents, FrameReader } from "./frame-reader.ts";
-import { HpackDecoder } from "./hpack-decoder.ts";
-import { ANY_TABLE, type KnownHead, KnownHeads } from "./known-heads.ts";
+// Bounds: one header block of BLOCK_BYTES_MAX in at most CONTINUATIONS_MAX frames more; frames that move nothing, see agent/protocol/http2/frames/flood-guard.ts.
+
+import { ANY_TABLE, type KnownHead, KnownHeads } from "./decoded-head-cache.ts";
+import { FloodGuard } from "./frames/flood-guard.ts";
+import {
+  CODE,
+  FLAG,
+  FRAME,
+  type Frame,
+  readWord,
+  STREAM_ID_MAX,
+  WINDOW_MAX,
+} from "./frames/frame.ts";
+import { type FrameEvents, FrameReader } from "./frames/frame-reader.ts";
+import { HpackDecoder } from "./hpack/decoder.ts";
+import { FIELD_BYTES_MAX, type FieldList } from "./hpack/field-list.ts";
 
 /** A list of FIELD_BYTES_MAX needs no more. */
 const BLOCK_BYTES_MAX = FIELD_BYTES_MAX + 4_096;

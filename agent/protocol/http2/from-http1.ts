@@ -3,7 +3,7 @@
 import { bytesOf } from "../../base/bytes.ts";
 import { LOWER } from "../http1/grammar.ts";
 import type { Head, RequestHead, ResponseHead } from "../http1/head.ts";
-import { fieldBytesMax, writeField, writeIndexed, writeNamed } from "./hpack-encoder.ts";
+import { fieldBytesMax, writeField, writeIndexed, writeNamed } from "./hpack/encoder.ts";
 import { SCHEME_NAME } from "./to-http1.ts";
 
 const CONNECT = bytesOf("CONNECT");

@@ -1,6 +1,6 @@
 // Input of an HTTP/2 connection that runs inside a stream of another connection: a tunnel of HBONE, or a stream between agents. The outer
 // connection may show it bytes that lie in the thread's stage. The inner one writes heads to the same stage while it reads, so it reads a copy.
-import { EDIT_ROOM, type Scratch } from "../../base/net.ts";
+import { EDIT_ROOM, type Scratch } from "../../base/net/net.ts";
 
 export const isWithin = (stage: Scratch, bytes: Uint8Array, start: number): boolean =>
   bytes === stage.bytes && start >= stage.start && start < stage.end;

@@ -1,15 +1,15 @@
 // The accepting side of an HTTP/2 connection: streams of a client come to lanes, which are given to the owner when they are new.
-import type { CloseReason, Stream } from "../../base/net.ts";
+import type { CloseReason, Stream } from "../../base/net/net.ts";
 import { Http2Connection } from "./connection.ts";
-import { FIELD_BYTES_MAX } from "./field-list.ts";
-import type { Mistake } from "./field-rules.ts";
-import { CODE, PREFACE, SETTING, STREAM_ID_MAX } from "./frame.ts";
+import type { KnownHead } from "./decoded-head-cache.ts";
+import type { Mistake } from "./frames/field-rules.ts";
+import type { Windows } from "./frames/flow-control.ts";
+import { CODE, PREFACE, SETTING, STREAM_ID_MAX } from "./frames/frame.ts";
 import { writeStatus } from "./from-http1.ts";
-import type { KnownHead } from "./known-heads.ts";
-import type { Lane } from "./lane.ts";
-import { ServerLane } from "./server-lane.ts";
-import type { Http2Deps } from "./shared-by-thread.ts";
-import type { Windows } from "./windows.ts";
+import { FIELD_BYTES_MAX } from "./hpack/field-list.ts";
+import { ServerLane } from "./server-virtual-connection.ts";
+import type { Http2Deps } from "./thread-state.ts";
+import type { Lane } from "./virtual-connection.ts";
 
 /** Of a client, open at once. */
 export const STREAMS_MAX = 250;

@@ -1,10 +1,10 @@
-// Writes what HTTP/2 said as HTTP/1.1, for the data path, which speaks that. Only what was found well-formed by field-rules.ts is written;
+// Writes what HTTP/2 said as HTTP/1.1, for the data path, which speaks that. Only what was found well-formed by agent/protocol/http2/frames/field-rules.ts is written;
 // what HTTP/1.1 has no words for was refused before. RFC 9113 8.2.3 (cookies are joined), 8.3.1 (`host` is `:authority`), and RFC 8441 5 (a
 // WebSocket, whose handshake in HTTP/1.1 is RFC 6455 4: its key and the answer to it are ours to say).
 import { bytesOf } from "../../base/bytes.ts";
-import { copy } from "./copy.ts";
-import type { FieldList } from "./field-list.ts";
-import { COOKIE, type MessageFacts } from "./field-rules.ts";
+import { COOKIE, type MessageFacts } from "./frames/field-rules.ts";
+import { copy } from "./hpack/copy.ts";
+import type { FieldList } from "./hpack/field-list.ts";
 
 /** How the body that follows is delimited. */
 export type Framing = "none" | "length" | "chunked" | "tunnel";

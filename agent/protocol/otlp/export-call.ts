@@ -1,11 +1,11 @@
 // One export call of OTLP, written as HTTP/1.1, and the meaning of its response. The data path turns it into HTTP/2 where the port says so.
 // https://opentelemetry.io/docs/specs/otlp/
 import { bytesOf, concat } from "../../base/bytes.ts";
-import { EDIT_ROOM } from "../../base/net.ts";
-import { ProtobufReader } from "../ext-authz/protobuf-reader.ts";
+import { EDIT_ROOM } from "../../base/net/net.ts";
 import { type Reply, readReply } from "../ext-authz/reply.ts";
 import { grpcStatusOfHttp } from "../grpc.ts";
 import type { ResponseHead } from "../http1/head.ts";
+import { ProtobufReader } from "../protobuf/reader.ts";
 import { otlpJson, type Signal } from "./otlp-json.ts";
 
 export interface ExportTarget {

@@ -1,6 +1,6 @@
 // Whom a connection belongs to, for caller-shares.ts, and what logs call that caller.
-import { networkOf } from "../../base/ip-text.ts";
-import type { MeshPeer, Stream } from "../../base/net.ts";
+import { networkOf } from "../../base/net/ip-text.ts";
+import type { MeshPeer, Stream } from "../../base/net/net.ts";
 import type { CallerShares, Share } from "./caller-shares.ts";
 
 /** Their users divide it. */

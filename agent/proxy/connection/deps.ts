@@ -1,14 +1,14 @@
 // What the data path of a thread is given: sockets, time, randomness, memory that threads share, and whom it tells.
 import type { Clock, Random } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
-import type { Network, OriginalDestination } from "../../base/net.ts";
+import type { Network, OriginalDestination } from "../../base/net/net.ts";
 import type { Slots } from "../../base/slots.ts";
 import type { TimerWheel } from "../../base/timer-wheel.ts";
-import type { AccessLog } from "../../observe/access-log.ts";
-import type { DecisionBook } from "../../observe/decision-book.ts";
-import type { SeriesTable } from "../../observe/series.ts";
-import type { JudgeDeps } from "../../policy/tokens/judge-token.ts";
-import type { Http2Deps } from "../../protocol/http2/shared-by-thread.ts";
+import type { AccessLog } from "../../observe/logs/access-log.ts";
+import type { DecisionBook } from "../../observe/logs/denial-log.ts";
+import type { SeriesTable } from "../../observe/metrics/series.ts";
+import type { JudgeDeps } from "../../policy/jwt/validate.ts";
+import type { Http2Deps } from "../../protocol/http2/thread-state.ts";
 import type { KeyedBuckets } from "../../resilience/keyed-buckets.ts";
 
 /** For tokens of end users. */

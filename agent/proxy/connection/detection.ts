@@ -1,6 +1,6 @@
 // Looks at a connection's first bytes where the port's protocol is not declared, with a deadline: a client that stays silent is
 // waiting for the server to speak, and is carried as opaque TCP.
-import type { Stream } from "../../base/net.ts";
+import type { Stream } from "../../base/net/net.ts";
 import { type Detected, detect, isWorthDetecting } from "../../protocol/detect.ts";
 import { FirstBytes } from "./first-bytes.ts";
 import { type FirstWord, isServerFirst, noteServerFirst } from "./server-first.ts";

@@ -1,9 +1,9 @@
 // A connection whose first bytes are looked at before anybody takes it: what came is held, and follows as the next handler's first event,
 // byte for byte. The look has a deadline: a client that stays silent is waiting for the server to speak.
-import { type CloseReason, EDIT_ROOM, type Stream } from "../../base/net.ts";
+import { type CloseReason, EDIT_ROOM, type Stream } from "../../base/net/net.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
-import { Guarded } from "./guarded.ts";
-import { HeldBytes } from "./held-bytes.ts";
+import { HeldBytes } from "../buffers/byte-buffer.ts";
+import { Guarded } from "./error-boundary.ts";
 import type { OpenConnection } from "./open-connections.ts";
 import { type FirstWord, noteServerFirst } from "./server-first.ts";
 import type { ThreadContext } from "./thread-context.ts";

@@ -1,9 +1,9 @@
 // A downstream connection whose answer broke off while an earlier, complete answer is still on its way to the client. A reset discards
 // the kernel's send queue, so it waits until the client's host has acknowledged that answer. No FIN is sent meanwhile: the broken
 // answer must not look complete (record 23).
-import type { CloseReason, Stream } from "../../base/net.ts";
+import type { CloseReason, Stream } from "../../base/net/net.ts";
 import { Deadline, type Due } from "../../base/timer-wheel.ts";
-import { Guarded } from "./guarded.ts";
+import { Guarded } from "./error-boundary.ts";
 import type { OpenConnection } from "./open-connections.ts";
 import type { ThreadContext } from "./thread-context.ts";
 

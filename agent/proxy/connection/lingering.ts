@@ -1,8 +1,8 @@
 // A downstream connection to which all is said: our direction has ended, and we listen a while, since closing with bytes still coming
 // in would reset the connection and could take our last answer from a client that has not read it (RFC 9112 9.6).
-import type { CloseReason, Stream } from "../../base/net.ts";
+import type { CloseReason, Stream } from "../../base/net/net.ts";
 import { Deadline, type Due } from "../../base/timer-wheel.ts";
-import { Guarded } from "./guarded.ts";
+import { Guarded } from "./error-boundary.ts";
 import type { OpenConnection } from "./open-connections.ts";
 import type { ThreadContext } from "./thread-context.ts";
 

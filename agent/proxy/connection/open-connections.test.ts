@@ -1,8 +1,8 @@
 import { estimateShallowMemoryUsageOf } from "bun:jsc";
 import { expect, test } from "bun:test";
-import { answering, app, ask, ok } from "../../../test/support/http-conversation.ts";
-import { MeshFixture } from "../../../test/support/mesh-fixture.ts";
-import { VirtualClock } from "../../../test/support/virtual-clock.ts";
+import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
+import { answering, app, ask, ok } from "../../../test/support/http/http-conversation.ts";
+import { MeshFixture } from "../../../test/support/mesh/mesh-fixture.ts";
 import { Deadline, TimerWheel } from "../../base/timer-wheel.ts";
 import { type OpenConnection, OpenConnections } from "./open-connections.ts";
 

@@ -1,6 +1,6 @@
 // The downstream connections of one thread: an array in which each knows its place (a Set costs 100 bytes an entry), and one
 // deadline that looks for idle ones. A deadline in each of 5,000 idle connections would weigh more than the connections.
-import type { MovedRelay } from "../../base/moved-relay.ts";
+import type { MovedRelay } from "../../base/net/relay-state.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
 import type { Share } from "./caller-shares.ts";
 

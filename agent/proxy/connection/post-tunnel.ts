@@ -1,7 +1,7 @@
 // A connection within a request: what it says is the request's body, and what it hears the body of the answer, as Envoy does for
 // `protocol: POST`. For relays, which keep what comes while they do not read.
 import { bytesOf, concat } from "../../base/bytes.ts";
-import type { CloseReason, Stream, StreamHandler } from "../../base/net.ts";
+import type { CloseReason, Stream, StreamHandler } from "../../base/net/net.ts";
 import { BodyReader, type Framing } from "../../protocol/http1/body.ts";
 
 const CRLF = bytesOf("\r\n");

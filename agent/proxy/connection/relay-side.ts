@@ -1,15 +1,15 @@
 // One of a relay's two streams, and the bytes that wait to be sent on it.
 import { concat } from "../../base/bytes.ts";
+import type { CloseReason, Stream } from "../../base/net/net.ts";
 import {
   type LinkOwner,
   type MovableStream,
   type MovedSide,
   movableOf,
   NO_BYTES,
-} from "../../base/moved-relay.ts";
-import type { CloseReason, Stream } from "../../base/net.ts";
-import { Guarded } from "./guarded.ts";
-import { Outbox } from "./outbox.ts";
+} from "../../base/net/relay-state.ts";
+import { Outbox } from "../buffers/send-buffer.ts";
+import { Guarded } from "./error-boundary.ts";
 import type { ThreadContext } from "./thread-context.ts";
 
 /** The relay as its sides see it. */

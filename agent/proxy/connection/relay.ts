@@ -1,14 +1,15 @@
 // Carries bytes between two streams without looking at them: opaque TCP, and what an Upgrade became. Each direction holds at most
 // what one event brought; its source is paused until that is gone. The end of one direction is passed on, and the other stays open.
-import type { MovedRelay, MovedSide } from "../../base/moved-relay.ts";
-import { type CloseReason, type DialTarget, elsewhereOf, type Stream } from "../../base/net.ts";
+
+import { type CloseReason, type DialTarget, elsewhereOf, type Stream } from "../../base/net/net.ts";
+import type { MovedRelay, MovedSide } from "../../base/net/relay-state.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
 import { dueAfter } from "./config.ts";
-import { dialGreeting, type Greets } from "./greeting.ts";
 import type { MovableConnection, OpenConnection } from "./open-connections.ts";
 import { RelaySide, type SideEvents } from "./relay-side.ts";
 import type { FirstWord } from "./server-first.ts";
 import type { ThreadContext } from "./thread-context.ts";
+import { dialGreeting, type Greets } from "./upstream-preamble.ts";
 
 export interface ConnectionLife {
   /** Without a byte; 0: as long as it likes. */

@@ -1,8 +1,8 @@
 // Whom the client of a TLS connection wants, heard from its ClientHello without touching it: what came is held, and follows as the next
 // handler's first event, byte for byte. Bounded in bytes by client-hello.ts, in time by the deadlines below. With Encrypted Client Hello
 // it is the outer name: what the connection can be routed by, and all that anybody on the way can see.
-import type { Stream } from "../../base/net.ts";
-import { type ClientHello, readClientHello } from "../../protocol/tls/client-hello.ts";
+import type { Stream } from "../../base/net/net.ts";
+import { type ClientHello, readClientHello } from "../../protocol/client-hello.ts";
 import { FirstBytes } from "./first-bytes.ts";
 import { type FirstWord, isServerFirst, noteServerFirst } from "./server-first.ts";
 import type { ThreadContext } from "./thread-context.ts";

@@ -2,8 +2,8 @@
 // they are valid only until the event that filled them ends.
 
 import { assert } from "../../base/assert.ts";
-import type { MovedRelay } from "../../base/moved-relay.ts";
-import type { Stream } from "../../base/net.ts";
+import type { Stream } from "../../base/net/net.ts";
+import type { MovedRelay } from "../../base/net/relay-state.ts";
 import { Deadline, type Due } from "../../base/timer-wheel.ts";
 import {
   HEAD_LIMITS,
@@ -11,18 +11,18 @@ import {
   RequestHead,
   ResponseHead,
 } from "../../protocol/http1/head.ts";
-import type { Links } from "../../protocol/opaque/links.ts";
-import { BufferPool } from "./buffer-pool.ts";
+import type { Links } from "../../protocol/mesh/tcp/resumable-streams.ts";
+import { BufferPool } from "../buffers/buffer-pool.ts";
 import { CallerShares, type Share } from "./caller-shares.ts";
 import { clientOutside, describeCaller } from "./callers.ts";
 import { type DataPlaneConfig, dueAfter, TAIL_BYTES_MAX } from "./config.ts";
 import type { DataPlaneDeps } from "./deps.ts";
-import { HostNames } from "./host-names.ts";
 import {
   type MovableConnection,
   type OpenConnection,
   OpenConnections,
 } from "./open-connections.ts";
+import { HostNames } from "./resolved-hosts.ts";
 
 /** Fields that say who somebody is: whoever sends them, they are ours to set. */
 const FORGEABLE = ["x-forwarded-client-cert"];
@@ -49,7 +49,7 @@ class GuardedTask implements Due {
   }
 }
 
-/** What relays need in order to move (proxy/relay-mover.ts). */
+/** What relays need in order to move (agent/proxy/handover/relay-mover.ts). */
 export interface RelayMoves {
   readonly links: Links;
   /** This process has been replaced, and no other takes its relays. */

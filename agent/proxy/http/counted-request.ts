@@ -1,7 +1,7 @@
 // A request as a rollout counts it: when its answer began, and whether it failed. Part of an Exchange, and reused with it.
 import type { VersionCount } from "../../resilience/rollout-guard.ts";
 import { FAILURES } from "../upstream/failure.ts";
-import type { GrpcCall } from "./grpc-call.ts";
+import type { GrpcCall } from "./request/grpc-call.ts";
 
 /** Statuses that count as the server's fault, as in Envoy: UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE, DATA_LOSS. */
 const GRPC_FAULTS = ["2", "4", "12", "13", "14", "15"];

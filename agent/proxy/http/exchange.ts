@@ -1,28 +1,27 @@
 // One request and its response: what was decided of it is carried out, and recorded at its end. A downstream connection borrows one
 // for each request, and while it reads a request's head in pieces.
 //
-//   over -> delayed? -> trying (tries.ts) -> responding -> over
+//   over -> delayed? -> trying (attempts.ts) -> responding -> over
 import { assert } from "../../base/assert.ts";
-import type { Stream } from "../../base/net.ts";
+import type { Stream } from "../../base/net/net.ts";
 import { Deadline, type Due } from "../../base/timer-wheel.ts";
 import { BodyReader } from "../../protocol/http1/body.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import { isIdempotent } from "../../resilience/retry.ts";
 import { FAILURES, type Failure, withRetriesSpent } from "../upstream/failure.ts";
 import type { Asker, HttpUpstream, Target } from "../upstream/http-upstream.ts";
-import { isFailed, RequestEntry } from "./access-record.ts";
-import { BodyPace } from "./body-pace.ts";
-import { asksLogin, offersLogin } from "./connection-login.ts";
+import { type Requester, Tries } from "./attempts.ts";
 import { CountedRequest } from "./counted-request.ts";
-import { type Answered, finishEdits, finishPlan } from "./field-values.ts";
-import { GrpcCall } from "./grpc-call.ts";
-import { type KeptView, keptView } from "./head-view.ts";
-import type { HeldRequest } from "./held-request.ts";
-import { Place } from "./place.ts";
-import type { RequestContext } from "./request-context.ts";
-import { lineOfBytes, lineOfHead, type RequestLine } from "./request-line.ts";
-import type { RequestTrace } from "./request-trace.ts";
-import { type Receiver, ResponseWriter } from "./response-writer.ts";
+import { asksLogin, offersLogin } from "./ntlm-pinning.ts";
+import type { HeldRequest } from "./paused-request.ts";
+import { isFailed, RequestEntry } from "./request/access-record.ts";
+import { BodyPace } from "./request/body-pace.ts";
+import { type Answered, finishEdits, finishPlan } from "./request/field-values.ts";
+import { GrpcCall } from "./request/grpc-call.ts";
+import { type KeptView, keptView } from "./request/head-view.ts";
+import { Place } from "./request/permit.ts";
+import { lineOfBytes, lineOfHead, type RequestLine } from "./request/request-line.ts";
+import type { RequestTrace } from "./request/request-trace.ts";
 import {
   answerOf,
   delayOf,
@@ -30,8 +29,9 @@ import {
   fieldsOf,
   type LocalAnswer,
   withField,
-} from "./traffic-plan.ts";
-import { type Requester, Tries } from "./tries.ts";
+} from "./request/traffic-plan.ts";
+import type { RequestContext } from "./request-context.ts";
+import { type Receiver, ResponseWriter } from "./response-writer.ts";
 import { isAgreed, isSayable } from "./tunnel.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;

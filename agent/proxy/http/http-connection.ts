@@ -3,30 +3,31 @@
 // an Exchange that is borrowed for it: an idle connection is this object and its stream (112 bytes each), and has no deadline.
 //
 //   head -> body -> answering -> head ...      any -> closed, if need be by way of Lingering or LateReset
-//   head -> held -> head                       the request waits for its decision (held-request.ts)
-import { type CloseReason, EDIT_ROOM, type Stream } from "../../base/net.ts";
-import { readPlace } from "../../base/place.ts";
+//   head -> held -> head                       the request waits for its decision (paused-request.ts)
+
+import { readPlace } from "../../base/net/listen-address.ts";
+import { type CloseReason, EDIT_ROOM, type Stream } from "../../base/net/net.ts";
 import { prefaceAt } from "../../protocol/detect.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import { normalizeTarget } from "../../protocol/http1/normalize.ts";
+import { NEED_MORE } from "../../protocol/http1/parse-error.ts";
 import { readRequestHead } from "../../protocol/http1/read-request.ts";
-import { NEED_MORE } from "../../protocol/http1/refusal.ts";
-import type { Greetings, Greets } from "../connection/greeting.ts";
-import { Guarded } from "../connection/guarded.ts";
-import { HeldBytes } from "../connection/held-bytes.ts";
+import { HeldBytes } from "../buffers/byte-buffer.ts";
+import { Guarded } from "../connection/error-boundary.ts";
 import { LateReset } from "../connection/late-reset.ts";
 import { Lingering } from "../connection/lingering.ts";
 import type { OpenConnection } from "../connection/open-connections.ts";
+import type { Greetings, Greets } from "../connection/upstream-preamble.ts";
 import { FAILURES, type Failure, nonsense } from "../upstream/failure.ts";
 import type { HttpUpstream } from "../upstream/http-upstream.ts";
 import type { Downstream, Exchange } from "./exchange.ts";
-import type { KeptView } from "./head-view.ts";
-import { askForBody, type Held, HeldRequest } from "./held-request.ts";
+import type { HttpRole } from "./handler.ts";
 import type { HttpContext } from "./http-context.ts";
-import type { HttpRole } from "./http-role.ts";
 import { Http2Downstream } from "./http2-downstream.ts";
+import { askForBody, type Held, HeldRequest } from "./paused-request.ts";
+import type { KeptView } from "./request/head-view.ts";
+import { answerOf } from "./request/traffic-plan.ts";
 import { endRequest } from "./request-end.ts";
-import { answerOf } from "./traffic-plan.ts";
 import { openTunnel } from "./tunnel.ts";
 
 type State = "head" | "held" | "body" | "answering" | "closed";

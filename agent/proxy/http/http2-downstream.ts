@@ -1,9 +1,9 @@
 // One downstream HTTP/2 connection. Each of its lanes is served as an HTTP/1.1 connection is (http-connection.ts), so whatever holds for a
 // request holds here: routes, policy, limits, retries, records. This keeps what belongs to the connection: deadlines, drain, and its place
 // among the agent's.
-import type { Stream } from "../../base/net.ts";
+import type { Stream } from "../../base/net/net.ts";
 import { Deadline, type Due } from "../../base/timer-wheel.ts";
-import { CODE } from "../../protocol/http2/frame.ts";
+import { CODE } from "../../protocol/http2/frames/frame.ts";
 import {
   type LeftStream,
   ServerConnection,
@@ -12,7 +12,7 @@ import {
 import { Lingering } from "../connection/lingering.ts";
 import type { OpenConnection } from "../connection/open-connections.ts";
 import type { ThreadContext } from "../connection/thread-context.ts";
-import type { HttpRole } from "./http-role.ts";
+import type { HttpRole } from "./handler.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;
 

@@ -1,14 +1,14 @@
 // What the requests of a thread share, beside what all of its connections do.
-import { SharedRoom } from "../../base/shared-room.ts";
-import { RequestIds } from "../../observe/request-id.ts";
+import { SharedRoom } from "../../base/dynamic-quota.ts";
+import { RequestIds } from "../../observe/logs/request-id.ts";
 import type { PathNormalization } from "../../protocol/http1/normalize.ts";
 import type { DataPlaneConfig } from "../connection/config.ts";
 import type { DataPlaneDeps } from "../connection/deps.ts";
 import { ThreadContext } from "../connection/thread-context.ts";
-import { LoggedIn } from "./connection-login.ts";
-import { HeadSender } from "./head-sender.ts";
-import { HeadView } from "./head-view.ts";
-import type { RequestTracer, TraceGate } from "./request-trace.ts";
+import { LoggedIn } from "./ntlm-pinning.ts";
+import { HeadSender } from "./request/head-sender.ts";
+import { HeadView } from "./request/head-view.ts";
+import type { RequestTracer, TraceGate } from "./request/request-trace.ts";
 
 const HELD_BYTES_MAX = 67_108_864;
 

@@ -1,9 +1,9 @@
 // The end of every request, inbound and outbound. Only this file reports requests to metrics, traces, access log and flight recorder.
-import type { Stream } from "../../base/net.ts";
-import { EndedCall, isFailed } from "./access-record.ts";
+import type { Stream } from "../../base/net/net.ts";
 import type { Exchange } from "./exchange.ts";
+import type { HttpRole } from "./handler.ts";
 import type { HttpContext } from "./http-context.ts";
-import type { HttpRole } from "./http-role.ts";
+import { EndedCall, isFailed } from "./request/access-record.ts";
 
 /** `downstream`: the stream it came by. */
 export function endRequest(

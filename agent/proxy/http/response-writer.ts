@@ -1,11 +1,11 @@
 // The answer to the request at hand, as its client is to see it: persistence, HTTP/1.0, and what the client has not taken yet.
-import type { Stream } from "../../base/net.ts";
-import { answerBytes } from "../../protocol/http1/answer.ts";
+import type { Stream } from "../../base/net/net.ts";
 import type { RequestHead, ResponseHead } from "../../protocol/http1/head.ts";
-import { Outbox } from "../connection/outbox.ts";
-import { Dechunker } from "./dechunker.ts";
+import { answerBytes } from "../../protocol/http1/local-reply.ts";
+import { Outbox } from "../buffers/send-buffer.ts";
+import { Dechunker } from "./request/dechunker.ts";
+import type { FieldPlan, LocalAnswer } from "./request/traffic-plan.ts";
 import type { RequestContext } from "./request-context.ts";
-import type { FieldPlan, LocalAnswer } from "./traffic-plan.ts";
 
 /** The connection that the answer goes to. */
 export interface Receiver {

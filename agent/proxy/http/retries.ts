@@ -2,7 +2,7 @@
 import { Backoff } from "../../base/backoff.ts";
 import type { Random } from "../../base/clock.ts";
 import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
-import type { ForwardPlan } from "./traffic-plan.ts";
+import type { ForwardPlan } from "./request/traffic-plan.ts";
 
 /** Envoy's: the wait between tries grows to ten times the first. */
 const BACKOFF_GROWTH_MAX = 10;

@@ -1,11 +1,11 @@
 // What a request became whose upstream agreed to another protocol (RFC 9110 7.8): bytes both ways, for as long as policy admits it.
-import { EDIT_ROOM, type Stream } from "../../base/net.ts";
+import { EDIT_ROOM, type Stream } from "../../base/net/net.ts";
 import type { RequestView } from "../../policy/request-view.ts";
 import type { ResponseHead } from "../../protocol/http1/head.ts";
-import type { Link } from "../../protocol/opaque/link.ts";
+import type { Link } from "../../protocol/mesh/tcp/resumable-stream.ts";
 import { Relay } from "../connection/relay.ts";
 import type { HttpUpstream } from "../upstream/http-upstream.ts";
-import type { KeptView, RequestFacts } from "./head-view.ts";
+import type { KeptView, RequestFacts } from "./request/head-view.ts";
 import type { RequestContext } from "./request-context.ts";
 
 export interface TunnelEnds {

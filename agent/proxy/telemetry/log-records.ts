@@ -1,8 +1,8 @@
 // Calls as OTLP log records, for the provider `envoyOtelAls`. https://opentelemetry.io/docs/specs/otel/logs/data-model/
-import type { LoggedCall } from "../../base/logged-call.ts";
-import type { OpenLogExport } from "../../observe/access-outputs.ts";
+import type { LoggedCall } from "../../base/format/logged-call.ts";
+import type { OpenLogExport } from "../../observe/logs/access-outputs.ts";
 import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
-import type { Plane } from "../plane.ts";
+import type { Plane } from "../context/proxy-context.ts";
 import { type OtlpExporter, resourceOf } from "./otlp-exporter.ts";
 import type { OtlpQueue } from "./otlp-queue.ts";
 

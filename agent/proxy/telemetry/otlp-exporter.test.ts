@@ -1,6 +1,10 @@
 import { expect, test } from "bun:test";
-import { OK } from "../../../test/support/one-hop.ts";
-import { providerDocuments, sampling, TracedMesh } from "../../../test/support/traced-mesh.ts";
+import { OK } from "../../../test/support/http/one-hop.ts";
+import {
+  providerDocuments,
+  sampling,
+  TracedMesh,
+} from "../../../test/support/telemetry/traced-mesh.ts";
 import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
 import { QUEUE_BYTES_MAX } from "./otlp-queue.ts";
 

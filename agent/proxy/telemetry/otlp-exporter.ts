@@ -1,6 +1,6 @@
 // A data thread's exports by OTLP, for all three signals. provider-calls.ts says which resources apply to the calls.
 import type { Timer } from "../../base/clock.ts";
-import { EDIT_ROOM } from "../../base/net.ts";
+import { EDIT_ROOM } from "../../base/net/net.ts";
 import type { Collector } from "../../policy/telemetry.ts";
 import {
   type ExportOutcome,
@@ -9,10 +9,10 @@ import {
 } from "../../protocol/otlp/export-call.ts";
 import type { Signal } from "../../protocol/otlp/otlp-json.ts";
 import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
-import type { ClientView } from "../mesh-view.ts";
-import { OutsideCall } from "../outside-call.ts";
-import type { Plane } from "../plane.ts";
-import { wayToProvider } from "../provider-calls.ts";
+import type { ClientView } from "../context/mesh-view.ts";
+import { wayToProvider } from "../context/provider-calls.ts";
+import type { Plane } from "../context/proxy-context.ts";
+import { OutsideCall } from "../filters/ext-authz/call.ts";
 import { OtlpQueue } from "./otlp-queue.ts";
 
 /** Of all queues of a thread. */

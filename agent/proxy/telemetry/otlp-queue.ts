@@ -5,7 +5,7 @@
 import { Backoff } from "../../base/backoff.ts";
 import type { Clock, Random, Timer } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
-import type { Counter, SeriesTable } from "../../observe/series.ts";
+import type { Counter, SeriesTable } from "../../observe/metrics/series.ts";
 import type { ExportOutcome } from "../../protocol/otlp/export-call.ts";
 import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
 

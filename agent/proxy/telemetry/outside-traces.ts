@@ -1,13 +1,13 @@
 // Bounds the sampling that callers from outside the mesh can force. Beyond the bound the agent restarts the trace, as W3C allows at a trust boundary.
 // https://www.w3.org/TR/trace-context/#denial-of-service
-import { Budgets } from "../../base/budgets.ts";
-import type { Counter } from "../../observe/series.ts";
+import { Budgets } from "../../base/keyed-rate-limiter.ts";
+import type { Counter } from "../../observe/metrics/series.ts";
 import type { Tracing } from "../../policy/telemetry.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import { TraceContext } from "../../protocol/trace-context.ts";
 import { TRACE_HEADERS } from "../../protocol/trace-headers.ts";
 import type { DataPlaneDeps } from "../connection/deps.ts";
-import type { TraceGate } from "../http/request-trace.ts";
+import type { TraceGate } from "../http/request/request-trace.ts";
 
 const BURST_SECONDS = 10;
 /** Different rates that a thread has seen. One more starts all budgets anew. */

@@ -1,13 +1,13 @@
 // The span of one sampled request, encoded as OTLP while the request goes on. Values are copied out of the head at once, because its buffer is reused.
 // Attributes and errors follow https://opentelemetry.io/docs/specs/semconv/http/http-spans/, with Istio's tags beside them.
-import type { Stream } from "../../base/net.ts";
+import type { Stream } from "../../base/net/net.ts";
 import type { Side, Tracing } from "../../policy/telemetry.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
 import { FORMATS, type TraceContext } from "../../protocol/trace-context.ts";
-import type { FieldTail } from "../http/field-tail.ts";
-import type { RequestTrace, TracedRequest } from "../http/request-trace.ts";
-import type { ForwardPlan } from "../http/traffic-plan.ts";
+import type { FieldTail } from "../http/request/field-tail.ts";
+import type { RequestTrace, TracedRequest } from "../http/request/request-trace.ts";
+import type { ForwardPlan } from "../http/request/traffic-plan.ts";
 import { FAILURES } from "../upstream/failure.ts";
 import type { Target } from "../upstream/http-upstream.ts";
 import type { OtlpQueue } from "./otlp-queue.ts";

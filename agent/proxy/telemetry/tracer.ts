@@ -5,9 +5,9 @@ import type { Tracing } from "../../policy/telemetry.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
 import { FORMATS, formatsAmong, TraceContext } from "../../protocol/trace-context.ts";
-import type { RequestTrace, RequestTracer } from "../http/request-trace.ts";
-import type { ClientView } from "../mesh-view.ts";
-import type { Plane } from "../plane.ts";
+import type { ClientView } from "../context/mesh-view.ts";
+import type { Plane } from "../context/proxy-context.ts";
+import type { RequestTrace, RequestTracer } from "../http/request/request-trace.ts";
 import { type OtlpExporter, resourceOf } from "./otlp-exporter.ts";
 import { ATTRIBUTES, Span, type SpanDeps, type SpanSource } from "./span.ts";
 

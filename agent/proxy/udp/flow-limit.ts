@@ -1,9 +1,9 @@
 // RateLimits of the called workload, or of a gateway's, applied to one flow.
 import type { Caller } from "../../policy/request-view.ts";
-import { limiterOf } from "../admission.ts";
-import { deniedAt, type Inbound } from "../arrival.ts";
-import type { RateLimiter } from "../http/rate-limiter.ts";
-import type { Plane } from "../plane.ts";
+import { deniedAt, type Inbound } from "../context/arrival.ts";
+import type { Plane } from "../context/proxy-context.ts";
+import { limiterOf } from "../filters/admission.ts";
+import type { RateLimiter } from "../filters/rate-limit.ts";
 
 export class FlowLimit {
   /** Of the first datagram that a limit had no room for. */

@@ -1,6 +1,6 @@
 // The access record of a flow: a connection's, and how many datagrams went each way.
-import type { AccessRecord } from "../../base/logged-call.ts";
-import { type ConnectionFacts, connectionRecord } from "../connection-record.ts";
+import type { AccessRecord } from "../../base/format/logged-call.ts";
+import { type ConnectionFacts, connectionRecord } from "../context/connection-record.ts";
 
 export interface FlowTally {
   /** From downstream, and passed on. */

@@ -1,8 +1,8 @@
 // UDPRoutes at the edge.
 import { describe, expect, test } from "bun:test";
-import { EDGE } from "../../../test/support/edge-world.ts";
-import { gateway, warningsOf } from "../../../test/support/gateway-api-yaml.ts";
-import { UdpEdge } from "../../../test/support/udp-edge.ts";
+import { gateway, warningsOf } from "../../../test/support/gateway/gateway-api-yaml.ts";
+import { EDGE } from "../../../test/support/gateway/gateway-mesh.ts";
+import { UdpEdge } from "../../../test/support/gateway/udp-gateway.ts";
 
 const listener = (port: number, more = ""): string =>
   `{ name: dns-${port}, port: ${port}, protocol: UDP${more} }`;

@@ -1,21 +1,21 @@
 // Datagrams of clients from outside, at UDP ports that the agent serves as a gateway. All from one client address and port are a flow: policy is asked
 // when it begins and at each change, and its route leads it to one backend.
-import type { AskedDatagram } from "../../base/datagrams.ts";
-import { pickDestination, tcpRouteIn } from "../../policy/match-route.ts";
+import type { AskedDatagram } from "../../base/net/datagrams.ts";
+import { pickDestination, tcpRouteIn } from "../../policy/lookup/match-route.ts";
 import type { Caller } from "../../policy/request-view.ts";
-import type { Inbound } from "../arrival.ts";
 import { callerOutside } from "../connection/callers.ts";
-import { inboundOf } from "../gateway-served.ts";
-import { refusalOf } from "../inbound-tcp.ts";
-import type { ClientView, MeshView } from "../mesh-view.ts";
-import type { Refused } from "../plane.ts";
+import type { Inbound } from "../context/arrival.ts";
+import { inboundOf } from "../context/gateway-listener.ts";
+import type { ClientView, MeshView } from "../context/mesh-view.ts";
+import type { Refused } from "../context/proxy-context.ts";
+import { refusalOf } from "../inbound/tcp.ts";
 import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
+import type { UdpWay } from "./destination.ts";
 import { FlowLimit } from "./flow-limit.ts";
 import { type Flow, FlowTable } from "./flow-table.ts";
 import { OutboundFlow } from "./outbound-flow.ts";
-import type { SessionBook } from "./session-book.ts";
+import type { SessionBook } from "./session-pool.ts";
 import { claimFlow, type DropReason, releaseFlow, type UdpContext } from "./udp-context.ts";
-import type { UdpWay } from "./udp-destined.ts";
 
 type Refuse = (reason: DropReason, what: Refused & { readonly address: string }) => undefined;
 

@@ -1,14 +1,20 @@
 // One caller's flow to a local app: authorized once, and again whenever the snapshot changes. A refused one is remembered, so that a caller
 // who goes on costs one decision and not one a datagram; allowed later, it begins anew.
 
-import type { DatagramSocket } from "../../base/datagrams.ts";
-import { recordedCall } from "../../base/logged-call.ts";
-import { FlowFamily } from "../../observe/flow-metrics.ts";
-import { watchedIn } from "../../observe/policy-log.ts";
+import { recordedCall } from "../../base/format/logged-call.ts";
+import type { DatagramSocket } from "../../base/net/datagrams.ts";
+import { watchedIn } from "../../observe/logs/policy-log.ts";
+import { FlowFamily } from "../../observe/metrics/flow-metrics.ts";
 import type { Caller } from "../../policy/request-view.ts";
-import { type Arrival, appTarget, type Inbound, inboundTraffic, trafficKey } from "../arrival.ts";
 import type { Share } from "../connection/caller-shares.ts";
-import { type Refusal, refusalOf } from "../inbound-tcp.ts";
+import {
+  type Arrival,
+  appTarget,
+  type Inbound,
+  inboundTraffic,
+  trafficKey,
+} from "../context/arrival.ts";
+import { type Refusal, refusalOf } from "../inbound/tcp.ts";
 import { FlowLimit } from "./flow-limit.ts";
 import { datagramRecord, type FlowTally } from "./flow-record.ts";
 import type { Flow } from "./flow-table.ts";

@@ -1,8 +1,8 @@
 // Our end of a datagram session that a peer's agent dialled: its connection has proven who it is and names one port of one local workload.
 //
 //   fresh --HELLO, READY--> ready --connection ended, breach--> over
-import { type DatagramSocket, TAG_BYTES } from "../../base/datagrams.ts";
-import type { Stream } from "../../base/net.ts";
+import { type DatagramSocket, TAG_BYTES } from "../../base/net/datagrams.ts";
+import type { Stream } from "../../base/net/net.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
 import {
   PAYLOAD_AT,
@@ -10,15 +10,15 @@ import {
   SESSION_KEY_BYTES,
   SealedDatagrams,
   sessionKeys,
-} from "../../protocol/datagrams/sealed.ts";
-import type { Arrival, Inbound } from "../arrival.ts";
+} from "../../protocol/mesh/datagram-cipher.ts";
 import { callerOfPeer } from "../connection/callers.ts";
-import { Guarded } from "../connection/guarded.ts";
+import { Guarded } from "../connection/error-boundary.ts";
+import type { Arrival, Inbound } from "../context/arrival.ts";
+import { arrivalOf } from "./destination.ts";
 import { FlowTable } from "./flow-table.ts";
 import { InboundFlow } from "./inbound-flow.ts";
-import { EXPORTER_LABEL, HELLO, HELLO_BYTES, READY, RENEW } from "./session-words.ts";
+import { EXPORTER_LABEL, HELLO, HELLO_BYTES, READY, RENEW } from "./session-messages.ts";
 import { claimFlow, type UdpContext } from "./udp-context.ts";
-import { arrivalOf } from "./udp-destined.ts";
 
 export interface InboundSessionFacts {
   readonly meshPort: number;

@@ -1,25 +1,25 @@
 // One local program's datagrams towards one destination: an endpoint chosen once, and answers that seem to come from where it sent to.
 
-import type { Answerer, DatagramSocket } from "../../base/datagrams.ts";
-import { isLoopback } from "../../base/ip-text.ts";
-import { recordedCall } from "../../base/logged-call.ts";
-import type { MeshTarget, OriginalDestination } from "../../base/net.ts";
-import { CallerFamilies } from "../../observe/caller-families.ts";
-import { FlowFamily } from "../../observe/flow-metrics.ts";
-import { type Traffic, UNKNOWN_PARTY } from "../../observe/request-metrics.ts";
+import { recordedCall } from "../../base/format/logged-call.ts";
+import type { Answerer, DatagramSocket } from "../../base/net/datagrams.ts";
+import { isLoopback } from "../../base/net/ip-text.ts";
+import type { MeshTarget, OriginalDestination } from "../../base/net/net.ts";
+import { CallerFamilies } from "../../observe/metrics/caller-families.ts";
+import { FlowFamily } from "../../observe/metrics/flow-metrics.ts";
+import { type Traffic, UNKNOWN_PARTY } from "../../observe/metrics/request-metrics.ts";
 import type { Share } from "../connection/caller-shares.ts";
-import { endpointParty } from "../destined.ts";
-import type { ClientView } from "../mesh-view.ts";
+import { endpointParty } from "../context/destination.ts";
+import type { ClientView } from "../context/mesh-view.ts";
 import type { Target } from "../upstream/http-upstream.ts";
 import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
+import { type UdpWay, udpWayFor } from "./destination.ts";
 import { EarlyDatagrams } from "./early-datagrams.ts";
 import { datagramRecord, type FlowTally } from "./flow-record.ts";
 import type { Flow } from "./flow-table.ts";
 import type { OutboundSession, SessionUser } from "./outbound-session.ts";
-import type { SessionBook } from "./session-book.ts";
-import { ENDED_WELL } from "./session-words.ts";
+import { ENDED_WELL } from "./session-messages.ts";
+import type { SessionBook } from "./session-pool.ts";
 import { type DropReason, releaseFlow, type UdpContext } from "./udp-context.ts";
-import { type UdpWay, udpWayFor } from "./udp-destined.ts";
 
 /** Additions to the flow of a gateway's client. */
 interface OutsideClient {

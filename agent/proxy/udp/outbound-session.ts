@@ -2,9 +2,9 @@
 //
 //   dialling --proven, READY--> ready --RENEW, certificate renewed, spent--> retired (hears, sends no more) --lingerMs--> over
 //       \--refused, dialTimeoutMs--> over        \--connection ended--> over
-import type { DatagramSocket } from "../../base/datagrams.ts";
-import { TAG_BYTES } from "../../base/datagrams.ts";
-import type { MeshTarget, Stream } from "../../base/net.ts";
+import type { DatagramSocket } from "../../base/net/datagrams.ts";
+import { TAG_BYTES } from "../../base/net/datagrams.ts";
+import type { MeshTarget, Stream } from "../../base/net/net.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
 import {
   PAYLOAD_AT,
@@ -12,9 +12,9 @@ import {
   SESSION_KEY_BYTES,
   SealedDatagrams,
   sessionKeys,
-} from "../../protocol/datagrams/sealed.ts";
-import { Guarded } from "../connection/guarded.ts";
-import { EXPORTER_LABEL, HELLO, READY, RENEW } from "./session-words.ts";
+} from "../../protocol/mesh/datagram-cipher.ts";
+import { Guarded } from "../connection/error-boundary.ts";
+import { EXPORTER_LABEL, HELLO, READY, RENEW } from "./session-messages.ts";
 import type { UdpContext } from "./udp-context.ts";
 
 export interface SessionUser {

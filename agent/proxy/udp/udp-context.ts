@@ -1,8 +1,8 @@
 // What everything of a thread's datagrams shares, and its bounds.
-import type { DatagramNetwork } from "../../base/datagrams.ts";
-import type { Counter } from "../../observe/series.ts";
+import type { DatagramNetwork } from "../../base/net/datagrams.ts";
+import type { Counter } from "../../observe/metrics/series.ts";
 import type { Share } from "../connection/caller-shares.ts";
-import type { Plane } from "../plane.ts";
+import type { Plane } from "../context/proxy-context.ts";
 
 /** docs/reference.md names them. */
 export interface UdpBounds {

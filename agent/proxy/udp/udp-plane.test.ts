@@ -1,8 +1,8 @@
 import { describe, expect, test } from "bun:test";
-import { captured, MemoryDatagrams } from "../../../test/support/memory-datagrams.ts";
-import { CLIENT_ID, SERVER_ID, VIP, workload } from "../../../test/support/mesh-fixture.ts";
-import { TextEnd } from "../../../test/support/text-stream.ts";
-import { DENIED, UdpMesh } from "../../../test/support/udp-mesh.ts";
+import { TextEnd } from "../../../test/support/base/text-stream.ts";
+import { CLIENT_ID, SERVER_ID, VIP, workload } from "../../../test/support/mesh/mesh-fixture.ts";
+import { DENIED, UdpMesh } from "../../../test/support/mesh/udp-mesh.ts";
+import { captured, MemoryDatagrams } from "../../../test/support/network/memory-datagrams.ts";
 import type { RateLimit } from "../../policy/snapshot.ts";
 import { UDP_BOUNDS } from "./udp-context.ts";
 

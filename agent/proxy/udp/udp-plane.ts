@@ -1,18 +1,19 @@
 // One thread's datagrams: those that the redirect brings to its listeners, and the sessions of its peers. It goes by the same snapshot,
 // clusters, policy and counters as connections do (data-plane.ts).
-import { Crowd } from "../../base/crowd.ts";
-import type { AskedDatagram, CapturedDatagram, DatagramNetwork } from "../../base/datagrams.ts";
-import type { Stream } from "../../base/net.ts";
-import { arrivesUnproven, byPeerAuthentication, deniedAt } from "../arrival.ts";
+import { Crowd } from "../../base/fair-set.ts";
+import type { AskedDatagram, CapturedDatagram, DatagramNetwork } from "../../base/net/datagrams.ts";
+import type { Stream } from "../../base/net/net.ts";
 import { callerOfProgram } from "../connection/callers.ts";
-import type { Plane, Refused } from "../plane.ts";
+import { arrivesUnproven, byPeerAuthentication, deniedAt } from "../context/arrival.ts";
+import type { Plane, Refused } from "../context/proxy-context.ts";
+import { arrivalOf, udpInboundFor, udpWayFor } from "./destination.ts";
 import { FlowTable } from "./flow-table.ts";
 import { GatewayFlows } from "./gateway-flows.ts";
 import type { InboundFlow } from "./inbound-flow.ts";
 import { InboundSession } from "./inbound-session.ts";
 import { OutboundFlow } from "./outbound-flow.ts";
-import { OutsiderFlows } from "./outsider-flows.ts";
-import { SessionBook } from "./session-book.ts";
+import { OutsiderFlows } from "./plaintext-flows.ts";
+import { SessionBook } from "./session-pool.ts";
 import {
   claimFlow,
   type DropReason,
@@ -22,7 +23,6 @@ import {
   type UdpBounds,
   type UdpContext,
 } from "./udp-context.ts";
-import { arrivalOf, udpInboundFor, udpWayFor } from "./udp-destined.ts";
 
 /** Looks for idle flows so often, as a share of what they may be idle. */
 const SWEEPS = 4;

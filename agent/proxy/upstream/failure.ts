@@ -1,7 +1,7 @@
 // What failed on the way, and everything that is said about it: the status a client gets, Envoy's response flag and details for
 // log and metrics, and whose fault it was. This table alone decides; the data path only names the failure.
-import { type CloseReason, UNPROCESSED } from "../../base/net.ts";
-import { refusalOf } from "../../protocol/http1/refusal.ts";
+import { type CloseReason, UNPROCESSED } from "../../base/net/net.ts";
+import { refusalOf } from "../../protocol/http1/parse-error.ts";
 
 export interface Failure {
   /** 0: nobody is left to answer. */
@@ -254,7 +254,7 @@ export const FAILURES = {
   },
 } as const satisfies Record<string, Failure>;
 
-/** An upstream of HTTP/2 cannot be asked for the tunnel that was wanted of it: by the words of protocol/http2/client-lane.ts. */
+/** An upstream of HTTP/2 cannot be asked for the tunnel that was wanted of it: by the words of agent/protocol/http2/client-virtual-connection.ts. */
 export function unaskable(closed: CloseReason): Failure | undefined {
   if (closed.is !== "failed") return undefined;
   if (closed.code === "no_tunnels") return FAILURES.upgrade_unsupported;
@@ -265,7 +265,7 @@ export function unaskable(closed: CloseReason): Failure | undefined {
 export const isUnprocessed = (closed: CloseReason): boolean =>
   closed.is === "failed" && closed.code === UNPROCESSED;
 
-/** A client's bytes were refused with that code (protocol/http1/refusal.ts). */
+/** A client's bytes were refused with that code (agent/protocol/http1/parse-error.ts). */
 export function nonsense(code: number): Failure {
   const { status, reason } = refusalOf(code);
   return { ...FAILURES.downstream_nonsense, status, body: `${reason}\n` };

@@ -1,11 +1,11 @@
 // What a DestinationRule's consistentHash goes by, taken from a caller or a request. Undefined: nothing is there to go by, and any
 // endpoint will do, as in Envoy.
 import type { Random } from "../../base/clock.ts";
-import { isLoopback } from "../../base/ip-text.ts";
-import { isVirtual } from "../../policy/address-block.ts";
+import { isLoopback } from "../../base/net/ip-text.ts";
 import type { HashBy } from "../../policy/clusters.ts";
-import { queryValueOf } from "../../policy/match-route.ts";
-import { cookiesNamed } from "../../policy/tokens/token-places.ts";
+import { cookiesNamed } from "../../policy/jwt/token-locations.ts";
+import { queryValueOf } from "../../policy/lookup/match-route.ts";
+import { isVirtual } from "../../policy/match/address-block.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import { keyHash } from "../../resilience/rendezvous.ts";
 

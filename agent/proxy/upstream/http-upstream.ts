@@ -9,21 +9,21 @@ import {
   elsewhereOf,
   type PlainTarget,
   type Stream,
-} from "../../base/net.ts";
+} from "../../base/net/net.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
-import type { CallerFamilies } from "../../observe/caller-families.ts";
-import type { FlowFamily } from "../../observe/flow-metrics.ts";
-import type { ConnectionFamily, RequestFamily } from "../../observe/request-metrics.ts";
+import type { CallerFamilies } from "../../observe/metrics/caller-families.ts";
+import type { FlowFamily } from "../../observe/metrics/flow-metrics.ts";
+import type { ConnectionFamily, RequestFamily } from "../../observe/metrics/request-metrics.ts";
 import type { ClusterLimits, Endpoint } from "../../policy/clusters.ts";
 import { BodyReader } from "../../protocol/http1/body.ts";
 import type { ResponseHead } from "../../protocol/http1/head.ts";
 import { InterimAllowance } from "../../protocol/http1/interim.ts";
+import { NEED_MORE } from "../../protocol/http1/parse-error.ts";
 import { readResponseHead } from "../../protocol/http1/read-response.ts";
-import { NEED_MORE } from "../../protocol/http1/refusal.ts";
-import { dialGreeting, type Greets } from "../connection/greeting.ts";
-import { Guarded } from "../connection/guarded.ts";
-import { HeldBytes } from "../connection/held-bytes.ts";
+import { HeldBytes } from "../buffers/byte-buffer.ts";
+import { Guarded } from "../connection/error-boundary.ts";
 import type { ThreadContext } from "../connection/thread-context.ts";
+import { dialGreeting, type Greets } from "../connection/upstream-preamble.ts";
 import { type Failure, isUnprocessed, unaskable } from "./failure.ts";
 
 /** One endpoint: how it is dialled, and what of it is idle, newest last. */

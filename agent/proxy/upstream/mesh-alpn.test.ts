@@ -5,7 +5,7 @@ import {
   MESH_ALPN_HTTP,
   MESH_ALPN_OPAQUE,
   MESH_ALPN_STANDING,
-} from "../../api/mesh-wire.ts";
+} from "../../api/session/mesh-wire.ts";
 import { ALPN_DATAGRAMS, ALPN_HBONE, ALPN_HTTP, ALPN_OPAQUE, ALPN_STANDING } from "./mesh-alpn.ts";
 
 test("the proxy says the words of the mesh wire", () => {

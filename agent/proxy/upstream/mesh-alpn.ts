@@ -1,4 +1,4 @@
-// What flows inside a mesh connection; the words of agent/api/mesh-wire.ts, which this sealed room may not import
+// What flows inside a mesh connection; the words of agent/api/session/mesh-wire.ts, which this sealed room may not import
 // (mesh-alpn.test.ts holds the two together).
 
 export const ALPN_HTTP = "ironmesh/1+http/1.1";

@@ -1,5 +1,5 @@
 // A destination nobody in the mesh knows, as a cluster of one: plaintext to the address that was dialled, as Istio's PassthroughCluster.
-import type { OriginalDestination } from "../../base/net.ts";
+import type { OriginalDestination } from "../../base/net/net.ts";
 import type { Endpoint } from "../../policy/clusters.ts";
 import { Target } from "./http-upstream.ts";
 import { UNLIMITED } from "./upstream-cluster.ts";

@@ -7,8 +7,8 @@ import { LocalityBalancer } from "../../resilience/locality-balancer.ts";
 import { OutlierDetector, type Verdict, verdictOf } from "../../resilience/outlier.ts";
 import { noteRequest, recentRequests } from "../../resilience/recent-requests.ts";
 import { retriesMax } from "../../resilience/retry.ts";
-import type { Greets } from "../connection/greeting.ts";
 import type { ThreadContext } from "../connection/thread-context.ts";
+import type { Greets } from "../connection/upstream-preamble.ts";
 import { HttpUpstream, type Target } from "./http-upstream.ts";
 import type { ClusterView } from "./view.ts";
 

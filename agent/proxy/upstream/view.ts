@@ -1,8 +1,8 @@
 // What a cluster consists of: its endpoints, and how they are chosen and limited.
-import type { Traffic } from "../../observe/request-metrics.ts";
+import type { Traffic } from "../../observe/metrics/request-metrics.ts";
 import type { Cluster, ClusterLimits, ClusterSlots } from "../../policy/clusters.ts";
 import type { Group } from "../../resilience/localities.ts";
-import type { Greetings } from "../connection/greeting.ts";
+import type { Greetings } from "../connection/upstream-preamble.ts";
 import type { HashKey } from "./hash-key.ts";
 import type { Target } from "./http-upstream.ts";
 

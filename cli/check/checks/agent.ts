@@ -1,6 +1,7 @@
 // The agent: whether it runs, what it says of itself, and whether systemd would bring it back.
+
+import { type Finding, tellerOf } from "../../host/finding.ts";
 import { type AgentFacts, agentOf, type Facts, hasJoined } from "../facts.ts";
-import { type Finding, tellerOf } from "../finding.ts";
 import type { Unit } from "../reading/units.ts";
 
 const { ok, warning, error, unseen } = tellerOf("agent");

@@ -1,8 +1,9 @@
 // Programs that call services of the mesh, and whether the kernel lets the redirect have their calls and knows whose they are.
-import { isVirtual } from "../../../agent/policy/address-block.ts";
+
 import { addressesOf } from "../../../agent/policy/clusters.ts";
+import { isVirtual } from "../../../agent/policy/match/address-block.ts";
+import { type Finding, tellerOf } from "../../host/finding.ts";
 import { agentOf, type Facts } from "../facts.ts";
-import { type Finding, tellerOf } from "../finding.ts";
 
 const { warning } = tellerOf("workloads");
 const ALLOWED = "127.0.0.0/8 ::1/128 240.240.0.0/16 2001:2::/48";

@@ -1,6 +1,7 @@
 // This host's clock against the config server's. Certificates are backdated by five minutes (BACKDATE_MS of agent/pki) and last a day.
+
+import { type Finding, tellerOf } from "../../host/finding.ts";
 import type { Facts } from "../facts.ts";
-import { type Finding, tellerOf } from "../finding.ts";
 
 const { ok, warning, error } = tellerOf("clock");
 

@@ -1,6 +1,7 @@
 // The kernel's table of connections. Full, it drops new ones of the whole host; each redirected connection takes a place of its own.
+
+import { type Finding, tellerOf } from "../../host/finding.ts";
 import type { Facts } from "../facts.ts";
-import { type Finding, tellerOf } from "../finding.ts";
 
 const { ok, warning, error } = tellerOf("conntrack");
 

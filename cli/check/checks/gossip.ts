@@ -1,8 +1,8 @@
 // The gossip pool, as this host's agent sees it.
-import { GOSSIP_PORT, SERVER_MEMBER, wrongClockOf } from "../../../agent/api/gossip.ts";
-import { clockWords } from "../../output.ts";
+import { GOSSIP_PORT, SERVER_MEMBER, wrongClockOf } from "../../../agent/api/session/gossip.ts";
+import { type Finding, tellerOf } from "../../host/finding.ts";
+import { clockWords } from "../../output/output.ts";
 import { agentOf, type Facts } from "../facts.ts";
-import { type Finding, tellerOf } from "../finding.ts";
 
 const { ok, warning } = tellerOf("gossip");
 const NAMED_MAX = 5;

@@ -1,7 +1,8 @@
 // The machine: who asks, and what an agent would find to live on.
+
+import { AS_ROOT, type Finding, tellerOf } from "../../host/finding.ts";
 import type { Facts } from "../facts.ts";
 import { agentOf } from "../facts.ts";
-import { AS_ROOT, type Finding, tellerOf } from "../finding.ts";
 
 const { ok, warning, error } = tellerOf("host");
 

@@ -1,7 +1,8 @@
 // The kernel and its settings.
+
+import { type Finding, tellerOf } from "../../host/finding.ts";
 import type { Facts } from "../facts.ts";
 import { agentOf, hasJoined } from "../facts.ts";
-import { type Finding, tellerOf } from "../finding.ts";
 import { agentPorts } from "./agent-ports.ts";
 
 const { ok, warning, error, unseen } = tellerOf("kernel");

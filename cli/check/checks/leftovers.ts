@@ -1,8 +1,9 @@
 // What other meshes left on this host, and what a killed Ironmesh did.
+
+import { type Finding, tellerOf } from "../../host/finding.ts";
 import { agentOf, type Facts, hasJoined } from "../facts.ts";
-import { type Finding, tellerOf } from "../finding.ts";
 import type { SavedTable } from "../reading/firewall.ts";
-import { targetOf } from "./rivals.ts";
+import { targetOf } from "./conflicting-rules.ts";
 
 const { ok, warning, error, unseen } = tellerOf("leftovers");
 

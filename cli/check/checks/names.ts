@@ -1,6 +1,7 @@
 // DNS: the resolvers of this host, and the capture of names of the mesh.
+
+import { type Finding, tellerOf } from "../../host/finding.ts";
 import { agentOf, type Facts } from "../facts.ts";
-import { type Finding, tellerOf } from "../finding.ts";
 import type { Answered, MeshQuestion } from "../reading/names.ts";
 
 const { ok, warning, error } = tellerOf("names");

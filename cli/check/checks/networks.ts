@@ -1,6 +1,7 @@
 // Gateways by which this host calls those of other networks.
+
+import { type Finding, tellerOf } from "../../host/finding.ts";
 import type { Facts } from "../facts.ts";
-import { type Finding, tellerOf } from "../finding.ts";
 
 const { ok, warning, error } = tellerOf("networks");
 

@@ -1,9 +1,9 @@
 // Programs of this host that no Workload names, such as health checks to 127.0.0.1: the agent takes them for the host, and policies hold for them too, since a
 // host has many users.
-import { type Asked, ruleMiss } from "../../../agent/policy/clauses.ts";
+import { type Asked, ruleMiss } from "../../../agent/policy/authz/clauses.ts";
 import type { LocalWorkload } from "../../../agent/policy/snapshot.ts";
+import { type Finding, tellerOf } from "../../host/finding.ts";
 import { agentOf, type Facts } from "../facts.ts";
-import { type Finding, tellerOf } from "../finding.ts";
 
 const { ok } = tellerOf("workloads");
 const SPIFFE = "spiffe://";

@@ -1,6 +1,7 @@
 // The agent's ports: in its own hands, free for it, or somebody else's.
+
+import { AS_ROOT, type Finding, tellerOf } from "../../host/finding.ts";
 import { agentOf, type Facts } from "../facts.ts";
-import { AS_ROOT, type Finding, tellerOf } from "../finding.ts";
 import type { Process } from "../reading/processes.ts";
 import type { Listening } from "../reading/sockets.ts";
 import { type AgentPort, agentPorts } from "./agent-ports.ts";

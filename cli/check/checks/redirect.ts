@@ -1,7 +1,8 @@
 // The redirect: as planned, and nobody before it.
+
+import { type Finding, tellerOf } from "../../host/finding.ts";
 import type { Facts } from "../facts.ts";
-import { type Finding, tellerOf } from "../finding.ts";
-import { rivalsOf } from "./rivals.ts";
+import { rivalsOf } from "./conflicting-rules.ts";
 
 const { ok, warning, error, unseen } = tellerOf("redirect");
 const LINES_MAX = 8;

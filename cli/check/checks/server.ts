@@ -1,7 +1,7 @@
 // The config server, as this host reaches it.
-import { isNamePattern } from "../../../agent/api/join-token.ts";
+import { isNamePattern } from "../../../agent/api/session/join-token.ts";
+import { AS_ROOT, type Finding, tellerOf } from "../../host/finding.ts";
 import { agentOf, type Facts, filesOf, hasJoined } from "../facts.ts";
-import { AS_ROOT, type Finding, tellerOf } from "../finding.ts";
 import type { ServerFacts } from "../reading/server.ts";
 
 const { ok, warning, error, unseen } = tellerOf("server");

@@ -1,7 +1,8 @@
 // Whom this host believes, and its own certificates and keys.
+
+import { type Finding, tellerOf } from "../../host/finding.ts";
+import type { FileMode, HeldCertificate, HostFiles } from "../../host/state.ts";
 import { agentOf, type Facts } from "../facts.ts";
-import { type Finding, tellerOf } from "../finding.ts";
-import type { FileMode, HeldCertificate, HostFiles } from "../reading/state.ts";
 
 const { ok, warning, error, unseen } = tellerOf("trust");
 

@@ -4,8 +4,8 @@ import {
   type InboundPort,
   type LocalWorkload,
 } from "../../../agent/policy/snapshot.ts";
+import { type Finding, tellerOf } from "../../host/finding.ts";
 import { agentOf, type Facts } from "../facts.ts";
-import { type Finding, tellerOf } from "../finding.ts";
 import type { Listening } from "../reading/sockets.ts";
 
 const { ok, warning, error } = tellerOf("workloads");

@@ -1,9 +1,10 @@
 // Programs of this host whose calls into the mesh fail or count as somebody else's, because of how they were started.
+
+import { readText } from "../../host/text.ts";
 import { isSystemdHost } from "../../service/system.ts";
 import type { Process } from "./processes.ts";
 import { runProgram } from "./program.ts";
 import { addressOf, holdersOf } from "./sockets.ts";
-import { readText } from "./text.ts";
 
 /** A connected socket that root made and another user's process has: the kernel's owner of the socket stays root. */
 export interface RootCall {

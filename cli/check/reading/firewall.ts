@@ -1,10 +1,10 @@
 // What the host's firewall holds, ours and everybody's: iptables as its save programs print it, and nft's tables. Read only.
 
-import { type ListedTable, parseListing } from "../../../agent/base/nft-listing.ts";
+import { type ListedTable, parseListing } from "../../../agent/base/format/nft-listing.ts";
 import { err, ok, type Result } from "../../../agent/base/result.ts";
-import { AS_ROOT, type Unseen } from "../finding.ts";
+import { AS_ROOT, type Unseen } from "../../host/finding.ts";
+import { readText } from "../../host/text.ts";
 import { type Finished, runProgram } from "./program.ts";
-import { readText } from "./text.ts";
 
 export interface SavedChain {
   readonly name: string;

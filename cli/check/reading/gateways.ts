@@ -1,6 +1,6 @@
 // Gateways of other networks, as this host reaches them.
 import { connect } from "node:net";
-import type { GatewayAddress } from "../../../agent/base/net.ts";
+import type { GatewayAddress } from "../../../agent/base/net/net.ts";
 import type { Snapshot } from "../../../agent/policy/snapshot.ts";
 
 /** More than these stand for all. */

@@ -4,7 +4,7 @@ import { availableParallelism, hostname } from "node:os";
 import { dirname } from "node:path";
 // @ts-expect-error text, not module
 import wanted from "../../../systemd/ironmesh-agent.sysctl.conf" with { type: "text" };
-import { namesIn, numberIn, readText } from "./text.ts";
+import { namesIn, numberIn, readText } from "../../host/text.ts";
 
 const WANTED = [...(wanted as string).matchAll(/^-?(\S+) = 1$/gm)].map(([, name = ""]) => name);
 

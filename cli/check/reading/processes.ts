@@ -1,6 +1,6 @@
 // Who runs on this host. See proc(5); a host that hides processes of others (hidepid) shows root all the same.
 import { statSync } from "node:fs";
-import { namesIn, readText } from "./text.ts";
+import { namesIn, readText } from "../../host/text.ts";
 
 export interface Process {
   readonly pid: number;

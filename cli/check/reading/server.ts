@@ -1,8 +1,8 @@
 // One config server, asked as this host would ask it: TLS under the roots it believes, then who the server takes it for. Also tells
 // how far its clock is from ours.
-import type { ApiError, SelfResponse } from "../../../agent/api/session.ts";
-import { exchange } from "../../exchange.ts";
-import { dialServer, parseServerUrl, ServerNotTrusted } from "../../server-connection.ts";
+import type { ApiError, SelfResponse } from "../../../agent/api/session/session.ts";
+import { exchange } from "../../client/exchange.ts";
+import { dialServer, parseServerUrl, ServerNotTrusted } from "../../client/server-connection.ts";
 
 export interface ServerFacts {
   readonly url: string;
@@ -48,7 +48,7 @@ export async function readServer(
     const { status, body, date } = await exchange(socket, request, timeoutMs);
     const halfMs = (nowMs() - begunMs) / 2;
     const value: unknown = JSON.parse(body);
-    const self = status === 200 ? (value as SelfResponse) : undefined; // proven to be our server; api/session.ts says the shape
+    const self = status === 200 ? (value as SelfResponse) : undefined; // proven to be our server; agent/api/session/session.ts says the shape
     const { error } = (value ?? {}) as Partial<ApiError>;
     const refusal =
       self === undefined ? `${status}: ${error?.message ?? "no reason given"}` : undefined;

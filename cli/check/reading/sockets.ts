@@ -1,5 +1,5 @@
 // Who listens where: the kernel's tables of sockets (proc_net(5)), and whose files they are.
-import { namesIn, numberIn, readLink, readText } from "./text.ts";
+import { namesIn, numberIn, readLink, readText } from "../../host/text.ts";
 
 export interface Listening {
   readonly protocol: "tcp" | "udp";

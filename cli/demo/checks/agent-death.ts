@@ -1,7 +1,10 @@
 // Step 9: an agent dies in the middle of traffic. What it carries is back within a second, what it never carried does not notice, and
 // nothing of ours crosses the wire in plaintext while nobody encrypts it. Then one of its threads throws, and one stalls.
-import { agentSnapshot, agentStatus, harmThread, isAgentReady } from "../agents.ts";
-import { Capture, type Flow } from "../capture.ts";
+import { agentSnapshot, agentStatus, harmThread, isAgentReady } from "../lab/agents.ts";
+import { Capture, type Flow } from "../lab/capture.ts";
+import { partCommand, startLoad } from "../lab/programs.ts";
+import { logPath } from "../lab/run-directory.ts";
+import { until } from "../lab/until.ts";
 import {
   addressOf,
   ECHO_PORT,
@@ -11,10 +14,7 @@ import {
   namespaceOf,
   ROUTER,
   UID,
-} from "../layout.ts";
-import { partCommand, startLoad } from "../programs.ts";
-import { logPath } from "../run-directory.ts";
-import { until } from "../until.ts";
+} from "../parts/layout.ts";
 import { squatOnPorts } from "./squatters.ts";
 import { type CheckContext, holds, isOnly, type Step, shown, within } from "./step.ts";
 import { Watch } from "./watch.ts";

@@ -1,6 +1,7 @@
 // Step 3: Istio's own YAML moves traffic. Shares over 2,000 pages each, the header exactly, and every agent within a second.
-import { HTTP_PORT, hostOf, UID } from "../layout.ts";
-import type { ExampleName } from "../run-directory.ts";
+
+import type { ExampleName } from "../lab/run-directory.ts";
+import { HTTP_PORT, hostOf, UID } from "../parts/layout.ts";
 import {
   type CheckContext,
   holds,

@@ -1,6 +1,7 @@
 // Step 14: who has a token that the issuer signed is let in. Without one, or with a changed one, nobody is.
-import { HTTP_PORT, hostOf, UID } from "../layout.ts";
-import { YAML_SOURCES } from "../yaml-sources.ts";
+
+import { YAML_SOURCES } from "../apps/yaml-sources.ts";
+import { HTTP_PORT, hostOf, UID } from "../parts/layout.ts";
 import { applyEverywhere } from "./canary.ts";
 import { type CheckContext, holds, isOnly, measure, requests, type Step, shown } from "./step.ts";
 

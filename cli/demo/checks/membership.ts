@@ -1,12 +1,19 @@
 // Step 1: every host became a member by its token alone, and nobody becomes more than his token says.
-import { parseJoinToken, writeJoinToken } from "../../../agent/api/join-token.ts";
-import { hostIdentity, parseSpiffeId } from "../../../agent/api/spiffe.ts";
-import { agentCertificates, agentSnapshot, agentStatus, stateOf, tryToJoin } from "../agents.ts";
-import { grantOf } from "../demo.ts";
-import { type DemoHost, HOSTS, hostNamed, namespaceOf, UID } from "../layout.ts";
+
+import { hostIdentity, parseSpiffeId } from "../../../agent/api/schema/spiffe.ts";
+import { parseJoinToken, writeJoinToken } from "../../../agent/api/session/join-token.ts";
+import {
+  agentCertificates,
+  agentSnapshot,
+  agentStatus,
+  stateOf,
+  tryToJoin,
+} from "../lab/agents.ts";
+import { grantOf } from "../lab/demo.ts";
+import { partCommand } from "../lab/programs.ts";
+import { until } from "../lab/until.ts";
 import type { ClaimResult } from "../parts/claim.ts";
-import { partCommand } from "../programs.ts";
-import { until } from "../until.ts";
+import { type DemoHost, HOSTS, hostNamed, namespaceOf, UID } from "../parts/layout.ts";
 import { type CheckContext, holds, type Step } from "./step.ts";
 
 export const membership: Step = {

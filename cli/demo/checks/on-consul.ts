@@ -1,10 +1,10 @@
 // Step 12: the story's first five steps with the mesh's state in a real Consul, and then without that Consul.
 import type { Endpoint } from "../../../agent/policy/clusters.ts";
-import { agentSnapshot, agentStatus } from "../agents.ts";
-import { runConsul, untilConsulServes } from "../consul.ts";
-import { addressOf, gatewayOf, HOSTS, HTTP_PORT, hostOf, UID } from "../layout.ts";
-import { examplePath } from "../run-directory.ts";
-import { until } from "../until.ts";
+import { agentSnapshot, agentStatus } from "../lab/agents.ts";
+import { runConsul, untilConsulServes } from "../lab/consul.ts";
+import { examplePath } from "../lab/run-directory.ts";
+import { until } from "../lab/until.ts";
+import { addressOf, gatewayOf, HOSTS, HTTP_PORT, hostOf, UID } from "../parts/layout.ts";
 import { authorization } from "./authorization.ts";
 import { applyEverywhere, canary } from "./canary.ts";
 import { membership } from "./membership.ts";

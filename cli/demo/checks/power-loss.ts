@@ -1,10 +1,10 @@
 // Step 6: one of two hosts that serve ratings dies. Three ways: its power is gone (cable out, then every process killed), its agent
 // is frozen, its packets get out no more. Each time every other agent finds out by gossip, and nobody who asks notices.
 
-import type { MembersAnswer } from "../../../agent/api/gossip.ts";
-import { agentMembers } from "../agents.ts";
-import { addressOf, HOSTS, HTTP_PORT, hostNamed, hostOf, ROUTER, UID } from "../layout.ts";
-import { until } from "../until.ts";
+import type { MembersAnswer } from "../../../agent/api/session/gossip.ts";
+import { agentMembers } from "../lab/agents.ts";
+import { until } from "../lab/until.ts";
+import { addressOf, HOSTS, HTTP_PORT, hostNamed, hostOf, ROUTER, UID } from "../parts/layout.ts";
 import {
   type CheckContext,
   holds,

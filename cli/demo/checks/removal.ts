@@ -4,7 +4,10 @@
 import { existsSync, statSync } from "node:fs";
 import { isPackaged } from "../../service/packaged.ts";
 import { AGENT_FILES } from "../../service/unit-files.ts";
-import { adminSocketOf, isAgentReady, stateOf } from "../agents.ts";
+import { adminSocketOf, isAgentReady, stateOf } from "../lab/agents.ts";
+import { pathOf } from "../lab/requirements.ts";
+import { runOrThrow } from "../lab/shell.ts";
+import { until } from "../lab/until.ts";
 import {
   addressOf,
   type DemoHost,
@@ -13,10 +16,7 @@ import {
   namespaceOf,
   ROUTER,
   UID,
-} from "../layout.ts";
-import { pathOf } from "../requirements.ts";
-import { runOrThrow } from "../shell.ts";
-import { until } from "../until.ts";
+} from "../parts/layout.ts";
 import { type CheckContext, holds, isOnly, measure, requests, type Step, shown } from "./step.ts";
 
 const TIMES = 20;

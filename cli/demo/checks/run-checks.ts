@@ -1,10 +1,10 @@
 // `meshctl demo --check`: the demo's story unattended. One line a step; all of them must hold.
 import colors from "picocolors";
-import { Capture } from "../capture.ts";
-import type { Demo, MakeDemo } from "../demo.ts";
-import type { Progress } from "../progress.ts";
-import { pathOf } from "../requirements.ts";
-import { logPath } from "../run-directory.ts";
+import { Capture } from "../lab/capture.ts";
+import type { Demo, MakeDemo } from "../lab/demo.ts";
+import type { Progress } from "../lab/progress.ts";
+import { pathOf } from "../lab/requirements.ts";
+import { logPath } from "../lab/run-directory.ts";
 import { agentDeath } from "./agent-death.ts";
 import { authority } from "./authority.ts";
 import { authorization } from "./authorization.ts";

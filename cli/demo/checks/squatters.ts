@@ -1,10 +1,18 @@
 // While an agent is dead another user tries to take its ports. The guard's process keeps them where the host has nft; where not, the agent's callers must
 // still never reach him.
-import { agentSnapshot, isAgentReady } from "../agents.ts";
-import { addressOf, HTTP_PORT, hasIpv6, hostOf, namespaceOf, ROUTER, UID } from "../layout.ts";
+import { agentSnapshot, isAgentReady } from "../lab/agents.ts";
+import { partCommand } from "../lab/programs.ts";
+import { until } from "../lab/until.ts";
+import {
+  addressOf,
+  HTTP_PORT,
+  hasIpv6,
+  hostOf,
+  namespaceOf,
+  ROUTER,
+  UID,
+} from "../parts/layout.ts";
 import type { SquatConfig, SquatResult } from "../parts/squat.ts";
-import { partCommand } from "../programs.ts";
-import { until } from "../until.ts";
 import { type CheckContext, holds, measure, requests, shown } from "./step.ts";
 
 const TIMES = 20;

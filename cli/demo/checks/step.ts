@@ -1,9 +1,9 @@
 // What a step of the check has to work with, and how it says that something does not hold.
-import type { Capture } from "../capture.ts";
-import type { Demo } from "../demo.ts";
-import { type DemoHost, namespaceOf, type ROUTER } from "../layout.ts";
+import type { Capture } from "../lab/capture.ts";
+import type { Demo } from "../lab/demo.ts";
+import { partCommand } from "../lab/programs.ts";
+import { type DemoHost, namespaceOf, type ROUTER } from "../parts/layout.ts";
 import type { MeasureJob, MeasureResult } from "../parts/measure.ts";
-import { partCommand } from "../programs.ts";
 
 /** How much some steps do; a person who waits wants less than a night's run. */
 export interface Effort {

@@ -1,9 +1,9 @@
 // A watch inside a host while something happens to it: what was seen, and how long nothing came.
 import { createInterface } from "node:readline";
-import { type DemoHost, namespaceOf, type ROUTER } from "../layout.ts";
+import { partCommand } from "../lab/programs.ts";
+import { until } from "../lab/until.ts";
+import { type DemoHost, namespaceOf, type ROUTER } from "../parts/layout.ts";
 import type { Attempt, WatchConfig } from "../parts/watch.ts";
-import { partCommand } from "../programs.ts";
-import { until } from "../until.ts";
 import type { CheckContext } from "./step.ts";
 
 const EVERY_MS = 50;

@@ -1,10 +1,10 @@
 // Step 2: pages come, and between the hosts there is TLS 1.3, sealed gossip, and nothing else. The capture began before the first
 // agent did.
-import { GOSSIP_PORT, SERVER_GOSSIP_PORT } from "../../../agent/api/gossip.ts";
-import { MESH_PORT } from "../../../agent/api/mesh-wire.ts";
-import { type Flow, isAllTlsRecords, tlsVersionChosen } from "../capture.ts";
-import { ECHO_PORT, gatewayOf, hostOf, namespaceOf, ORDINARY_NAME, UID } from "../layout.ts";
+import { GOSSIP_PORT, SERVER_GOSSIP_PORT } from "../../../agent/api/session/gossip.ts";
+import { MESH_PORT } from "../../../agent/api/session/mesh-wire.ts";
+import { type Flow, isAllTlsRecords, tlsVersionChosen } from "../lab/capture.ts";
 import { askOnce } from "../parts/http-client.ts";
+import { ECHO_PORT, gatewayOf, hostOf, namespaceOf, ORDINARY_NAME, UID } from "../parts/layout.ts";
 import { type CheckContext, holds, isOnly, measure, type Step, shown } from "./step.ts";
 
 const PAGES = 50;

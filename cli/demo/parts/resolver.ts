@@ -4,7 +4,7 @@ import { createSocket } from "node:dgram";
 import { createServer as createWebServer } from "node:http";
 import { createServer } from "node:net";
 import { type Answer, decode, encode, type Question } from "dns-packet";
-import { ORDINARY_NAME } from "../layout.ts";
+import { ORDINARY_NAME } from "./layout.ts";
 import { untilTold } from "./relay.ts";
 
 /** One host's view: the site is at the router's address that faces it. */

@@ -1,13 +1,13 @@
 // The frame around every view: the mesh's state in one sentence, the navigation, and the router that opens the view of the address.
-import type { GraphView, LiveView } from "../../../agent/api/edges.ts";
-import { addressOf, addressWith, currentAddress, link } from "./address.ts";
-import { h, setAttribute, setText, svg } from "./dom.ts";
-import { nameOf } from "./format.ts";
-import { windowOf } from "./graph-tools.ts";
+import type { GraphView, LiveView } from "../../../agent/api/session/edges.ts";
+import { windowOf } from "./graph/graph-tools.ts";
 import { VIEWS } from "./navigation.ts";
 import { Search } from "./search.ts";
-import { Live, logOut, type Session } from "./server.ts";
-import { type Found, nothing, type View, type ViewKind } from "./view.ts";
+import { addressOf, addressWith, currentAddress, link } from "./ui/address.ts";
+import { h, setAttribute, setText, svg } from "./ui/dom.ts";
+import { nameOf } from "./ui/format.ts";
+import { Live, logOut, type Session } from "./ui/server.ts";
+import { type Found, nothing, type View, type ViewKind } from "./ui/view.ts";
 
 const UNKNOWN_VIEW: ViewKind = {
   path: "unknown",

@@ -1,7 +1,8 @@
 // The way in: the mesh's OpenID provider, or an operator's token, sent once; what stays is a cookie that no script can read.
-import { h, setText } from "./dom.ts";
+
 import { providerName, visitProvider } from "./provider-login.ts";
-import { logIn, type Session } from "./server.ts";
+import { h, setText } from "./ui/dom.ts";
+import { logIn, type Session } from "./ui/server.ts";
 
 export function loginForm(onSession: (session: Session) => void, reason?: string): HTMLElement {
   const token = h("input", {

@@ -2,7 +2,7 @@
 import { Frame } from "./frame.ts";
 import { loginForm } from "./login.ts";
 import { finishLogin, isForCli, pasteCard, takeAnswer } from "./provider-login.ts";
-import { type Session, session } from "./server.ts";
+import { type Session, session } from "./ui/server.ts";
 
 function start(): void {
   const root = document.getElementById("page");

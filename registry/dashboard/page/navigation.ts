@@ -1,15 +1,16 @@
 // The views, in the order of the navigation. The browser tests visit every one.
-import { CERTIFICATES } from "./certificates.ts";
-import { CHANGES } from "./changes.ts";
-import { EXPLAIN } from "./explain.ts";
-import { GRAPH } from "./graph-view.ts";
-import { HOSTS } from "./hosts.ts";
-import { POLICIES } from "./policies.ts";
-import { PROPOSAL } from "./proposal.ts";
-import { RECORDINGS } from "./recordings.ts";
-import { REFUSED } from "./refused.ts";
-import { TRAFFIC } from "./traffic-view.ts";
-import type { ViewKind } from "./view.ts";
+
+import { GRAPH } from "./graph/graph-view.ts";
+import type { ViewKind } from "./ui/view.ts";
+import { CERTIFICATES } from "./views/certificates.ts";
+import { CHANGES } from "./views/changes.ts";
+import { EXPLAIN } from "./views/explain.ts";
+import { HOSTS } from "./views/hosts.ts";
+import { POLICIES } from "./views/policies.ts";
+import { PROPOSAL } from "./views/proposal.ts";
+import { RECORDINGS } from "./views/recordings.ts";
+import { REFUSED } from "./views/refused.ts";
+import { TRAFFIC } from "./views/traffic-view.ts";
 
 export const VIEWS: readonly ViewKind[] = [
   GRAPH,

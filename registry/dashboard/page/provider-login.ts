@@ -1,9 +1,9 @@
 // Login by OpenID Connect in the page. The tab keeps the login's handle while the browser visits the provider, so an answer that another
 // tab or another person began logs nobody in.
-import { h } from "./dom.ts";
-import { post, type Session } from "./server.ts";
+import { h } from "./ui/dom.ts";
+import { post, type Session } from "./ui/server.ts";
 
-/** As agent/api/oidc.ts has them; the page shares only types with the server. */
+/** As agent/api/operator/oidc.ts has them; the page shares only types with the server. */
 const CALLBACK_PATH = "/dashboard/oidc/callback";
 const CLI_STATE_PREFIX = "cli.";
 const HANDLE_KEY = "ironmesh-login";

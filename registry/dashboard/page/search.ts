@@ -1,7 +1,7 @@
 // The search in the bar: a combobox (WAI-ARIA APG) over services, views and whatever the views offer. `/` focuses it.
-import { go } from "./address.ts";
-import { h, setText } from "./dom.ts";
-import type { Found } from "./view.ts";
+import { go } from "./ui/address.ts";
+import { h, setText } from "./ui/dom.ts";
+import type { Found } from "./ui/view.ts";
 
 const RESULTS_MAX = 8;
 

@@ -3,7 +3,7 @@
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { chmodSync, chownSync, copyFileSync, mkdtempSync, rmSync } from "node:fs";
-import { ADMIN_PATHS, type AgentStatus } from "../../../agent/api/admin.ts";
+import { ADMIN_PATHS, type AgentStatus } from "../../../agent/api/session/admin.ts";
 import { cpuMicros } from "../cpu.ts";
 import { memoryOf } from "../measure.ts";
 import type { Figure } from "./figures.ts";

@@ -1,5 +1,5 @@
 // What changes cost a server: one route, one endpoint, one host, and a roll-out of many hosts. The executables take turns.
-import type { Credentials } from "../../support/config-server-client.ts";
+import type { Credentials } from "../../support/server/config-server-client.ts";
 import { median } from "../measure.ts";
 import { PROBED, route, type Sizes } from "./documents.ts";
 import type { Figure } from "./figures.ts";

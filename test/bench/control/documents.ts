@@ -5,8 +5,8 @@ import {
   EDGES_FORMAT,
   type EdgeReport,
   type EdgeSample,
-} from "../../../agent/api/edges.ts";
-import type { ResourceDocument } from "../../../agent/api/session.ts";
+} from "../../../agent/api/session/edges.ts";
+import type { ResourceDocument } from "../../../agent/api/session/session.ts";
 import { TRUST_DOMAIN_DEFAULT } from "../../../registry/main.ts";
 
 export interface Sizes {

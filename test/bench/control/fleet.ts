@@ -1,7 +1,7 @@
 // A server with its stand-ins, and how one event in it is measured.
 import { setTimeout } from "node:timers/promises";
-import type { MeshStatus } from "../../../agent/api/operator-api.ts";
-import type { Credentials } from "../../support/config-server-client.ts";
+import type { MeshStatus } from "../../../agent/api/operator/operator-api.ts";
+import type { Credentials } from "../../support/server/config-server-client.ts";
 import { share } from "../measure.ts";
 import { hostName } from "./documents.ts";
 import { copyState, inLanes, type PreparedMesh } from "./prepared-mesh.ts";

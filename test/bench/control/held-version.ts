@@ -1,8 +1,12 @@
 // The version that a stand-in holds. Messages stay unread until a hello needs the list of hashes, because reading them costs more than
 // sending them. A stand-in checks no signature and compiles nothing.
-import { applyPieces, type DeltaMessage, type PacksMessage } from "../../../agent/api/deltas.ts";
-import type { Manifest } from "../../../agent/api/session.ts";
-import { unpack } from "../../../agent/control/delta-reader.ts";
+import {
+  applyPieces,
+  type DeltaMessage,
+  type PacksMessage,
+} from "../../../agent/api/session/deltas.ts";
+import type { Manifest } from "../../../agent/api/session/session.ts";
+import { unpack } from "../../../agent/control/session/delta-reader.ts";
 import type { Position } from "../../../registry/store/store.ts";
 
 type Pieces = readonly Buffer[];

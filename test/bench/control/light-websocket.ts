@@ -2,8 +2,8 @@
 // a thousand of those would take more CPU than the server under measurement. This one trusts its server, and hands over bytes.
 import { randomBytes } from "node:crypto";
 import { connect, type SecureContext, type TLSSocket } from "node:tls";
-import { ADDRESSES_HEADER } from "../../../agent/api/session.ts";
-import { SESSION_PATH } from "../../../agent/control/websocket-transport.ts";
+import { ADDRESSES_HEADER } from "../../../agent/api/session/session.ts";
+import { SESSION_PATH } from "../../../agent/control/session/websocket-transport.ts";
 
 export interface SocketEvents {
   onOpen(): void;

@@ -1,6 +1,6 @@
 // RFC 9112 9, connections: persistence, pipelining, closing, half-close; what is for one hop stays on it (RFC 9110 7.6.1).
 import { describe, expect, test } from "bun:test";
-import { readNaively, valuesOf } from "../../support/naive-http1.ts";
+import { readNaively, valuesOf } from "../../support/http/naive-http1.ts";
 import {
   type Answer,
   answerEach,
@@ -10,7 +10,7 @@ import {
   OK,
   TRAVELS,
   WAYS,
-} from "../../support/one-hop.ts";
+} from "../../support/http/one-hop.ts";
 
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 const get = (fields: string, version = "1.1"): string =>

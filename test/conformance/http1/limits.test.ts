@@ -1,7 +1,6 @@
 // What a peer may not make grow or last: RFC 9112 2.2, 3, 5 and RFC 9110 5.4 leave the limits to the server; docs/reference.md names ours.
 import { describe, expect, test } from "bun:test";
-import { answering, app, ask } from "../../support/http-conversation.ts";
-import { MeshFixture } from "../../support/mesh-fixture.ts";
+import { answering, app, ask } from "../../support/http/http-conversation.ts";
 import {
   answerEach,
   expectDistrusted,
@@ -9,7 +8,8 @@ import {
   Hop,
   OK,
   WAYS,
-} from "../../support/one-hop.ts";
+} from "../../support/http/one-hop.ts";
+import { MeshFixture } from "../../support/mesh/mesh-fixture.ts";
 
 const KIB = 1024;
 const HEAD_BYTES = 60 * KIB;

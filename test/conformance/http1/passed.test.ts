@@ -5,8 +5,8 @@ import {
   type NaiveMessage,
   readNaively,
   valuesOf,
-} from "../../support/naive-http1.ts";
-import { answerEach, expectPassed, Hop, OK, TRAVELS, WAYS } from "../../support/one-hop.ts";
+} from "../../support/http/naive-http1.ts";
+import { answerEach, expectPassed, Hop, OK, TRAVELS, WAYS } from "../../support/http/one-hop.ts";
 
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 const get = (target: string): string => `GET ${target} HTTP/1.1\r\nhost: a\r\n\r\n`;

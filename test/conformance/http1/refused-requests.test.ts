@@ -1,7 +1,7 @@
 // What RFC 9112 makes of bad requests, against the agent's data plane, as a client's way out and as a stranger's way in, whole, in
 // pieces and byte by byte: one answer, the connection ends, nothing behind the flaw is read as a request, and the app sees nothing.
 import { describe, expect, test } from "bun:test";
-import { expectRefused, Hop, OK, SMUGGLED, TRAVELS, WAYS } from "../../support/one-hop.ts";
+import { expectRefused, Hop, OK, SMUGGLED, TRAVELS, WAYS } from "../../support/http/one-hop.ts";
 import { CHUNKS, FIELDS, FRAMING, HOST, MESSAGE, REQUEST_LINE } from "./requests.ts";
 
 describe.each([

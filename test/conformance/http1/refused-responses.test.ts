@@ -1,7 +1,14 @@
 // What an app or upstream answers is held to the same grammar. Nothing of a bad head reaches the client: 502, the connection to the
 // app is closed and serves nobody else (RFC 9112 6.3). A body that turns out bad cuts the client's connection at that place.
 import { describe, expect, test } from "bun:test";
-import { answerEach, expectDistrusted, Hop, OK, TRAVELS, WAYS } from "../../support/one-hop.ts";
+import {
+  answerEach,
+  expectDistrusted,
+  Hop,
+  OK,
+  TRAVELS,
+  WAYS,
+} from "../../support/http/one-hop.ts";
 import { CHUNKS, HEADS, INCOMPLETE } from "./responses.ts";
 
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";

@@ -3,7 +3,6 @@
 import { describe, expect, test } from "bun:test";
 import type { Authorization } from "../../../agent/policy/authorization-rules.ts";
 import { INTERIM_BYTES_MAX, INTERIM_MAX } from "../../../agent/protocol/http1/interim.ts";
-import { serverWorkload } from "../../support/mesh-fixture.ts";
 import {
   answerEach,
   expectDistrusted,
@@ -12,7 +11,8 @@ import {
   OK,
   TRAVELS,
   WAYS,
-} from "../../support/one-hop.ts";
+} from "../../support/http/one-hop.ts";
+import { serverWorkload } from "../../support/mesh/mesh-fixture.ts";
 
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 const CONTINUE = "HTTP/1.1 100 Continue\r\n\r\n";

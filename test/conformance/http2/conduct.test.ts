@@ -1,9 +1,9 @@
 // What RFC 9113 asks of us in answer to what a peer may say: acknowledgements (6.5.3, 6.7), windows kept to and given back (5.2, 6.9), an app's
 // limit of streams (5.1.2), and silence where an answer would be one too many (5.4.2).
 import { describe, expect, test } from "bun:test";
-import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frame.ts";
-import { GET_FIELDS, type Http2End, POST_FIELDS } from "../../support/http2-end.ts";
-import { answered, ClientHop, ServerHop } from "../../support/http2-hop.ts";
+import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
+import { GET_FIELDS, type Http2End, POST_FIELDS } from "../../support/http/http2-end.ts";
+import { answered, ClientHop, ServerHop } from "../../support/http/http2-hop.ts";
 
 const zeros = (count: number): Uint8Array => new Uint8Array(count);
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";

@@ -1,9 +1,9 @@
 // Connection errors of RFC 9113 (5.4.1), by a hostile client to the agent as a server and by a hostile app to the agent as a client: GOAWAY
 // with the right code, the connection closes, nobody takes a piece for the whole, and the next connection is served.
 import { describe, expect, test } from "bun:test";
-import { CODE, FLAG, FRAME, PREFACE, SETTING } from "../../../agent/protocol/http2/frame.ts";
-import { frameOf, GET_FIELDS, Http2End, POST_FIELDS } from "../../support/http2-end.ts";
-import { answered, ClientHop, EACH, ServerHop } from "../../support/http2-hop.ts";
+import { CODE, FLAG, FRAME, PREFACE, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
+import { frameOf, GET_FIELDS, Http2End, POST_FIELDS } from "../../support/http/http2-end.ts";
+import { answered, ClientHop, EACH, ServerHop } from "../../support/http/http2-hop.ts";
 import { CONTROL, FRAMES, STREAMS } from "./connection-errors.ts";
 
 describe.each([

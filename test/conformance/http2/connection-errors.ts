@@ -1,7 +1,7 @@
 // Frames that end a connection whoever sends them, one line each: the section of RFC 9113 and what is wrong, the code, how it is said.
 // Stream 1 is under way. `id`: of a stream that never was.
-import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frame.ts";
-import { blockOf, GET_FIELDS, type Http2End } from "../../support/http2-end.ts";
+import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
+import { blockOf, GET_FIELDS, type Http2End } from "../../support/http/http2-end.ts";
 
 export type ConnectionError = readonly [rule: string, code: number, say: (end: Http2End) => void];
 

@@ -1,9 +1,9 @@
 // RFC 8441, WebSocket over HTTP/2, by section and in both roles: what a client may ask of the agent, what the agent asks of an app.
 import { describe, expect, test } from "bun:test";
 import { createHash } from "node:crypto";
-import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frame.ts";
-import { type Fields, GET_FIELDS, Http2End } from "../../support/http2-end.ts";
-import { ClientHop, EACH, ServerHop } from "../../support/http2-hop.ts";
+import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
+import { type Fields, GET_FIELDS, Http2End } from "../../support/http/http2-end.ts";
+import { ClientHop, EACH, ServerHop } from "../../support/http/http2-hop.ts";
 
 const OFFER: Fields = [
   ["sec-websocket-version", "13"],

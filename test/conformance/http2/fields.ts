@@ -1,5 +1,5 @@
 // Messages whose fields make them malformed, RFC 9113 8.1.1 to 8.5, one line each: the section and what is wrong, the fields.
-import type { Fields } from "../../support/http2-end.ts";
+import type { Fields } from "../../support/http/http2-end.ts";
 
 export type Malformed = readonly [rule: string, fields: Fields];
 

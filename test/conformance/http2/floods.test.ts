@@ -2,9 +2,9 @@
 // nothing afterwards. And conduct that only looks like one passes.
 import { describe, expect, test } from "bun:test";
 import { INTERIM_BYTES_MAX, INTERIM_MAX } from "../../../agent/protocol/http1/interim.ts";
-import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frame.ts";
-import { blockOf, GET_FIELDS, type Http2End, POST_FIELDS } from "../../support/http2-end.ts";
-import { answered, ClientHop, ServerHop } from "../../support/http2-hop.ts";
+import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
+import { blockOf, GET_FIELDS, type Http2End, POST_FIELDS } from "../../support/http/http2-end.ts";
+import { answered, ClientHop, ServerHop } from "../../support/http/http2-hop.ts";
 
 const get = blockOf(GET_FIELDS);
 const MORE = 12_000;

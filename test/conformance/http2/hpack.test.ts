@@ -1,9 +1,9 @@
 // RFC 7541 against the data plane, both roles: what is no header block is COMPRESSION_ERROR and ends the connection (RFC 9113 4.3), since the tables
 // of both ends would differ from there on. And what a block may be: read as it was meant.
 import { describe, expect, test } from "bun:test";
-import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frame.ts";
-import { blockOf, GET_FIELDS } from "../../support/http2-end.ts";
-import { answered, ClientHop, EACH, ServerHop } from "../../support/http2-hop.ts";
+import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
+import { blockOf, GET_FIELDS } from "../../support/http/http2-end.ts";
+import { answered, ClientHop, EACH, ServerHop } from "../../support/http/http2-hop.ts";
 
 const get = blockOf(GET_FIELDS);
 const hex = (text: string): number[] =>

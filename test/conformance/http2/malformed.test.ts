@@ -1,9 +1,9 @@
 // Malformed messages of RFC 9113 8.1.1: the stream is reset with PROTOCOL_ERROR, the app or the client sees nothing of them, and the connection
 // serves the next.
 import { describe, expect, test } from "bun:test";
-import { CODE } from "../../../agent/protocol/http2/frame.ts";
-import { GET_FIELDS } from "../../support/http2-end.ts";
-import { ClientHop, EACH, ServerHop } from "../../support/http2-hop.ts";
+import { CODE } from "../../../agent/protocol/http2/frames/frame.ts";
+import { GET_FIELDS } from "../../support/http/http2-end.ts";
+import { ClientHop, EACH, ServerHop } from "../../support/http/http2-hop.ts";
 import { REQUESTS, RESPONSES, TRAILERS } from "./fields.ts";
 
 const RESET = [`RST 1 ${CODE.protocolError}`];

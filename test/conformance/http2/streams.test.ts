@@ -1,9 +1,9 @@
 // Stream errors of RFC 9113 (5.4.2): that stream is reset with the right code, and the connection serves the next. And what a peer may do:
 // the connection bears it.
 import { describe, expect, test } from "bun:test";
-import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frame.ts";
-import { blockOf, GET_FIELDS, type Http2End, POST_FIELDS } from "../../support/http2-end.ts";
-import { ANSWER, answered, ClientHop, EACH, ServerHop } from "../../support/http2-hop.ts";
+import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
+import { blockOf, GET_FIELDS, type Http2End, POST_FIELDS } from "../../support/http/http2-end.ts";
+import { ANSWER, answered, ClientHop, EACH, ServerHop } from "../../support/http/http2-hop.ts";
 
 const each = (ids: readonly number[], say: (id: number) => void): void => {
   for (const id of ids) say(id);

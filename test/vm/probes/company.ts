@@ -1,9 +1,9 @@
 // Three machines as a company has them: b runs the programs and a container, a is a member of the mesh to be, c never joins (it runs the config server).
 import { cpSync, existsSync, readFileSync } from "node:fs";
-import { ADDRESS, ADDRESS6, eventually, Hosts } from "../../support/hosts.ts";
-import type { ImageRecipe } from "../base-image.ts";
-import { Machine } from "../machine.ts";
-import { installServer, joinToken, shareRuntime } from "../mesh.ts";
+import { ADDRESS, ADDRESS6, eventually, Hosts } from "../../support/hosts/hosts.ts";
+import type { ImageRecipe } from "../support/base-image.ts";
+import { Machine } from "../support/machine.ts";
+import { installServer, joinToken, shareRuntime } from "../support/mesh.ts";
 import { CONTAINER, type Habit, openPorts } from "./habit.ts";
 import { type Asked, asksOf, type Caller, type Probe, type Program, type Way } from "./probe.ts";
 
@@ -18,7 +18,7 @@ const TO: { readonly [way in Way]: string } = {
 /** The company's names; it knows no other, and no name of an address. */
 const resolver = (apps: string): string =>
   `dnsmasq --keep-in-foreground --bind-interfaces --except-interface=lo --no-hosts --no-resolv --conf-file=/dev/null --local=/#/ --address=/${TO.name}/${apps}`;
-/** By then each host has called the server from all of its addresses (agent/control/own-addresses.ts). */
+/** By then each host has called the server from all of its addresses (agent/control/client/own-addresses.ts). */
 const ADDRESSES_SHOWN_MS = 8_000;
 /** Programs write their logs a moment later. */
 const LOGGED_MS = 2_000;

@@ -1,5 +1,5 @@
 // How a company sets up its machines, and which programs it runs there. Each is a test file of its own in habits/.
-import type { ImageRecipe } from "../base-image.ts";
+import type { ImageRecipe } from "../support/base-image.ts";
 import type { Program, Way } from "./probe.ts";
 import { PROGRAMS, programs } from "./programs.ts";
 

@@ -1,8 +1,8 @@
 // Declaring a service changes nothing that no policy asked for: whoever asks a program gets the same answer before and after, and the program sees the
 // same caller. What still differs is listed in differences.txt, which is to become empty. PROBES=nginx,redis asks these alone.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import { KnownDifferences } from "../../support/known-differences.ts";
-import { canBoot } from "../machine.ts";
+import { KnownDifferences } from "../../support/hosts/known-differences.ts";
+import { canBoot } from "../support/machine.ts";
 import { Company, type Outcome } from "./company.ts";
 import { FEW, type Habit, imageOf } from "./habit.ts";
 import { asksOf } from "./probe.ts";

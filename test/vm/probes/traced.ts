@@ -1,8 +1,8 @@
 // An app that sends its traces to a collector, as OpenTelemetry sets it up: it begins a trace where its caller has none, and otherwise does as its caller
 // decided. Its packages are fetched once and kept beside the machines' images.
 import { readFileSync } from "node:fs";
-import { runOrThrow } from "../../../cli/demo/shell.ts";
-import { cached } from "../cached.ts";
+import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
+import { cached } from "../support/cached.ts";
 import type { Program } from "./probe.ts";
 
 const beside = (name: string): string => new URL(name, import.meta.url).pathname;

@@ -1,5 +1,5 @@
 // Hosts without any IPv4 address but loopback's.
-import { ADDRESS6 } from "../../../support/hosts.ts";
+import { ADDRESS6 } from "../../../support/hosts/hosts.ts";
 import { probe } from "../suite.ts";
 
 probe({

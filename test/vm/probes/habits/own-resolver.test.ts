@@ -1,5 +1,5 @@
 // Hosts that are their own resolver: dnsmasq on loopback, and on the apps' host a DNS server that other hosts may ask as well.
-import { ADDRESS } from "../../../support/hosts.ts";
+import { ADDRESS } from "../../../support/hosts/hosts.ts";
 import { NAMES } from "../names.ts";
 import { programs } from "../programs.ts";
 import { probe } from "../suite.ts";

@@ -1,0 +1,63 @@
+// gateway.networking.k8s.io TCPRoute, TLSRoute and UDPRoute: where connections and datagrams go that nobody reads.
+// https://gateway-api.sigs.k8s.io/reference/spec/#tcproute
+import type * as z from "zod";
+import { backend, hostname, parentRefs, resourceName, weight } from "../schema/route-refs.ts";
+import { across, fields, filledList, isAddress, list } from "../schema/schema-parts.ts";
+
+const rulesFor = (what: "connections" | "datagrams") =>
+  list(
+    fields({
+      name: resourceName.optional().describe("Shown in logs. Default: its number, from 0."),
+      backendRefs: filledList(fields({ ...backend, weight })).describe(
+        `Where the ${what} go. One that does not exist, or that is not allowed, refuses its share.`,
+      ),
+    }),
+  )
+    .check(
+      across((all, report) => {
+        if (all.length !== 1) report(`must be one rule: nothing tells ${what} apart`);
+      }),
+    )
+    .describe(`What happens to the ${what}: one rule.`);
+const rules = rulesFor("connections");
+
+export const tcpRouteSpec = fields({ parentRefs, rules }, { notYet: { useDefaultGateways: "" } });
+export type TcpRouteSpec = z.infer<typeof tcpRouteSpec>;
+
+export const tlsRouteSpec = fields(
+  {
+    parentRefs,
+    hostnames: filledList(
+      hostname.refine((name) => !isAddress(name), {
+        error: "must be a name: a ClientHello names no address",
+      }),
+    )
+      .optional()
+      .describe(
+        "Server names that clients ask for, as far as the listener has them too. Default: all of the listener's.",
+      ),
+    rules,
+  },
+  { notYet: { useDefaultGateways: "" } },
+);
+export type TlsRouteSpec = z.infer<typeof tlsRouteSpec>;
+
+export const udpRouteSpec = fields(
+  {
+    parentRefs: parentRefs.check(
+      across((refs, report) => {
+        refs?.forEach(({ kind }, i) => {
+          if (kind === "Service")
+            report(
+              "must be Gateway: callers within the mesh reach a UDP port by the name of its service",
+              i,
+              "kind",
+            );
+        });
+      }),
+    ),
+    rules: rulesFor("datagrams"),
+  },
+  { notYet: { useDefaultGateways: "" } },
+);
+export type UdpRouteSpec = z.infer<typeof udpRouteSpec>;

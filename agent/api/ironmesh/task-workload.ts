@@ -1,0 +1,69 @@
+// ironmesh.dev TaskWorkload: an operator's rule that gives tasks of Mesos or Nomad an identity. The server turns each selected task
+// into a Workload on its host (registry/model/task-members.ts). See docs/platforms.md.
+import type * as z from "zod";
+import { portProtocolName } from "../schema/port-protocol.ts";
+import { across, dnsLabel, fields, labels, list, nonEmpty } from "../schema/schema-parts.ts";
+import { callersPort, servicesWith } from "./workload-services.ts";
+
+const mesosTasks = fields({
+  principal: nonEmpty
+    .optional()
+    .describe(
+      "Principal of the framework. The master verifies it only where it authenticates frameworks.",
+    ),
+  frameworkId: nonEmpty.optional().describe("Id of the framework."),
+  name: nonEmpty
+    .optional()
+    .describe(
+      "Name of the task. Marathon calls the tasks of the app `/shop/api` `api.shop`. Default: every task of the framework.",
+    ),
+}).check(
+  across(({ principal, frameworkId }, report) => {
+    if (principal === undefined && frameworkId === undefined)
+      report("must have principal or frameworkId: every framework can choose any task name");
+  }),
+);
+
+const nomadTasks = fields({
+  namespace: nonEmpty.describe("Nomad's namespace of the job."),
+  job: nonEmpty.describe("Id of the job. It covers the runs of a periodic or parameterized job."),
+  group: nonEmpty.optional().describe("Name of the task group. Default: every group."),
+});
+
+const servicePort = fields({
+  port: callersPort,
+  name: dnsLabel.optional().describe("Name of the port, as in a Workload."),
+  protocol: portProtocolName.optional().describe("As in a Workload."),
+  taskPort: nonEmpty
+    .optional()
+    .describe(
+      "Name of the task's port. Mesos ports without a name are `port0`, `port1` and so on. Default: the task's first port.",
+    ),
+});
+
+export const taskWorkloadSpec = fields({
+  source: dnsLabel.describe("Name of the source, from the server's `--sources` file."),
+  mesos: mesosTasks.optional().describe("Selects tasks of a Mesos source."),
+  nomad: nomadTasks.optional().describe("Selects allocations of a Nomad source."),
+  matchLabels: labels
+    .optional()
+    .describe("Narrows the selection to tasks with these labels (Marathon) or `meta` (Nomad)."),
+  serviceAccount: dnsLabel.describe(
+    "The identity of the selected tasks. A task gets it only on a host that is granted it (`meshctl grant`).",
+  ),
+  services: servicesWith(servicePort)
+    .optional()
+    .describe("Services that the tasks back. Default: none, they only call others."),
+  copyLabels: list(nonEmpty)
+    .optional()
+    .describe(
+      "Labels of a task that subsets and policies can select, such as `version`. The author of the task chooses their values. `metadata.labels` override them. Default: none.",
+    ),
+}).check(
+  across(({ mesos, nomad }, report) => {
+    if ((mesos === undefined) === (nomad === undefined))
+      report("must have exactly one of mesos, nomad");
+  }),
+);
+
+export type TaskWorkloadSpec = z.infer<typeof taskWorkloadSpec>;

@@ -1,0 +1,39 @@
+// The `services` of a Workload and of a TaskWorkload. The two differ only in how a port names the app's port.
+import type * as z from "zod";
+import { saysUdp } from "../schema/port-protocol.ts";
+import { across, dnsLabel, fields, list, port } from "../schema/schema-parts.ts";
+
+interface ServicePort {
+  readonly port: number;
+  readonly name?: string | undefined;
+  readonly protocol?: string | undefined;
+}
+
+export const callersPort = port.describe("Port that callers use.");
+
+/** A list of services with distinct names. Each has at least one port, and no port twice. */
+export function servicesWith<Port extends ServicePort>(servicePort: z.ZodType<Port>) {
+  const ports = list(servicePort).check(
+    across((all, report) => {
+      if (all.length === 0) report("must not be empty");
+      all.forEach((p, i) => {
+        if (all.findIndex((q) => q.port === p.port && saysUdp(q) === saysUdp(p)) !== i)
+          report(`is declared twice: ${p.port}`, i, "port");
+      });
+    }),
+  );
+  const service = fields({
+    name: dnsLabel.describe("Callers reach it as NAME, NAME.NAMESPACE and NAME.NAMESPACE.mesh."),
+    ports: ports.describe(
+      "Ports of the service that this workload backs. One number may be a TCP and a UDP port, as DNS needs it.",
+    ),
+  });
+  return list(service).check(
+    across((services, report) => {
+      services.forEach((s, i) => {
+        if (services.findIndex((t) => t.name === s.name) !== i)
+          report(`is declared twice: \`${s.name}\``, i, "name");
+      });
+    }),
+  );
+}

@@ -1,0 +1,116 @@
+// networking.istio.io Gateway: ports on which hosts at the edge take clients from outside.
+// https://istio.io/latest/docs/reference/config/networking/gateway/
+import * as z from "zod";
+import { edgePort } from "../schema/gateway-port.ts";
+import {
+  across,
+  cidr,
+  dnsLabel,
+  fields,
+  filledList,
+  isAddress,
+  isDomain,
+  isWildcardDomain,
+  labels,
+  nonEmpty,
+  port,
+  type Report,
+} from "../schema/schema-parts.ts";
+import { gatewayTls } from "./gateway-tls.ts";
+
+/** What clients speak. Istio compares protocols without regard to case. */
+const HTTP = ["HTTP", "HTTP2", "GRPC", "GRPC-WEB"];
+const OPAQUE = ["TCP", "MONGO", "MYSQL", "REDIS"];
+const TLS = ["HTTPS", "TLS"];
+export const saysHttp = (protocol: string): boolean => HTTP.includes(protocol.toUpperCase());
+export const saysTls = (protocol: string): boolean => TLS.includes(protocol.toUpperCase());
+export const saysGrpcWeb = (protocol: string): boolean => protocol.toUpperCase() === "GRPC-WEB";
+export const isHttps = (protocol: string): boolean => protocol.toUpperCase() === "HTTPS";
+
+const protocol = z.string().check(
+  across((name, report) => {
+    const known = [...HTTP, ...TLS, ...OPAQUE];
+    if (name.toUpperCase() === "UDP")
+      report(
+        "must not be UDP, which Istio's Gateway has not: write a Gateway of gateway.networking.k8s.io and a UDPRoute",
+      );
+    else if (!known.includes(name.toUpperCase()))
+      report(`must be ${known.join(", ")}, not ${JSON.stringify(name)}`);
+  }),
+);
+
+/** `HOST` or `NAMESPACE/HOST`, where the namespace may be `*` or `.`. */
+const serverHost = z.string().check(
+  across((text, report) => {
+    const [host = "", namespace = "*", more] = text.split("/").reverse();
+    const isNamespace = namespace === "*" || namespace === "." || isDomain(namespace);
+    if (
+      more !== undefined ||
+      !isNamespace ||
+      (host !== "*" && !isWildcardDomain(host) && !isAddress(host))
+    )
+      report("must be a host such as `shop.example.com`, `*.example.com`, `*` or NAMESPACE/HOST");
+  }),
+);
+
+const server = fields({
+  port: fields({
+    number: edgePort.describe(
+      "Port on which the agent listens. It needs no root, also below 1024.",
+    ),
+    name: nonEmpty.describe("Shown in logs."),
+    protocol: protocol.describe(
+      "What clients speak. HTTP, HTTP2, GRPC: requests, in HTTP/1.1 or HTTP/2 as the client likes. GRPC-WEB: the same, and calls in gRPC-Web go on as gRPC. HTTPS: the same within TLS. TLS: connections within TLS. TCP (also MONGO, MYSQL, REDIS): connections, carried unread.",
+    ),
+    targetPort: port.optional().describe("Not used, as in Istio: the agent listens on `number`."),
+  }).describe("Where clients come."),
+  hosts: filledList(serverHost).describe(
+    "Hosts that clients may ask for here: a name, `*.x` for all below x, `*-x` for all that end so, `*` for all. The longest that holds is meant. `NAMESPACE/HOST`: only VirtualServices of that namespace serve it; `.` is the Gateway's own.",
+  ),
+  bind: cidr
+    .check(
+      across((text, report) => {
+        if (!isAddress(text)) report("must be an IP address of the host");
+      }),
+    )
+    .optional()
+    .describe("Address of the host on which the agent listens. Default: all."),
+  name: dnsLabel.optional().describe("Shown in logs."),
+  tls: gatewayTls.optional().describe("Whether and how clients speak TLS."),
+  defaultEndpoint: nonEmpty.optional().describe("Not used, as in Istio."),
+});
+
+function checkServers(servers: ServerSpec[], report: Report): void {
+  servers.forEach(({ port: { protocol: spoken }, tls: settings }, i) => {
+    const tell = (reason: string, ...path: string[]): void => report(reason, i, "tls", ...path);
+    if (settings?.httpsRedirect === true && !saysHttp(spoken))
+      tell("holds only for protocol HTTP", "httpsRedirect");
+    if (saysTls(spoken)) {
+      if (settings === undefined) tell(`is missing: protocol ${spoken} needs it`);
+    } else if (settings !== undefined && !saysHttp(spoken))
+      tell(`must not be there for ${spoken}: write protocol TLS`);
+    else
+      for (const name of misplacedIn(settings)) tell("holds only for protocol HTTPS and TLS", name);
+  });
+}
+
+/** On a port for plain HTTP. The default mode may be spelled out there. */
+const misplacedIn = (settings: ServerSpec["tls"] = {}): readonly string[] => [
+  ...(settings.mode === undefined || settings.mode === "PASSTHROUGH" ? [] : ["mode"]),
+  ...(["serverCertificate", "privateKey", "caCertificates"] as const).filter(
+    (name) => settings[name] !== undefined,
+  ),
+];
+
+export const gatewaySpec = fields({
+  selector: labels
+    .optional()
+    .describe(
+      "Labels of the Workloads, in any namespace, whose hosts serve it. Only Workloads with `process: {agent: true}` count. Default: all of them.",
+    ),
+  servers: filledList(server).check(across(checkServers)).describe("What clients find there."),
+});
+
+type ServerSpec = z.infer<typeof server>;
+export type GatewaySpec = z.infer<typeof gatewaySpec>;
+export type GatewayServerSpec = ServerSpec;

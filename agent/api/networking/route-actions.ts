@@ -1,0 +1,189 @@
+// What a VirtualService's HTTP route does with a request beside forwarding it: answers of its own, rewrites, retries and faults.
+import * as z from "zod";
+import { GRPC_STATUSES } from "../schema/grpc-status.ts";
+import { authorityText, retryOn } from "../schema/http-fields.ts";
+import {
+  across,
+  atLeast,
+  duration,
+  fields,
+  percentValue,
+  port,
+  regex,
+  wholePercent,
+} from "../schema/schema-parts.ts";
+
+export const percentage = fields({
+  value: percentValue.optional().describe("0 to 100, fractions allowed. Default 0: nobody."),
+})
+  .optional()
+  .describe("Share of requests it happens to. Without it, to none.");
+
+export const fault = fields({
+  delay: fields(
+    {
+      fixedDelay: duration.describe("How long the request waits before it is forwarded."),
+      percentage,
+      percent: wholePercent.optional().describe("Older form of `percentage`, which goes first."),
+    },
+    { notYet: { exponentialDelay: "write `fixedDelay`; Istio refuses it too" } },
+  )
+    .optional()
+    .describe("Waits before forwarding."),
+  abort: fields(
+    {
+      httpStatus: z
+        .int()
+        .refine((v) => v >= 200 && v <= 599, { error: "must be a status from 200 to 599" })
+        .optional()
+        .describe("Status that is answered instead of forwarding."),
+      grpcStatus: z
+        .enum([...GRPC_STATUSES.keys()])
+        .optional()
+        .describe("The same for gRPC calls. Other clients get the HTTP status that is nearest."),
+      percentage,
+    },
+    { notYet: { http2Error: "write `httpStatus`; Istio refuses it too" } },
+  )
+    .check(
+      across(({ httpStatus, grpcStatus }, report) => {
+        if ((httpStatus === undefined) === (grpcStatus === undefined))
+          report("must have exactly one of httpStatus, grpcStatus");
+      }),
+    )
+    .optional()
+    .describe("Answers without forwarding."),
+}).check(
+  across((value, report) => {
+    if (value.delay === undefined && value.abort === undefined)
+      report("must have delay or abort or both");
+  }),
+);
+
+export const redirect = fields({
+  uri: z
+    .string()
+    .optional()
+    .describe(
+      "Path that replaces the request's, whose query stays unless this has one. Default: the request's own.",
+    ),
+  prefixRewrite: z
+    .string()
+    .optional()
+    .describe("Replaces the prefix that the route matched. Not together with `uri`."),
+  authority: authorityText.optional().describe("Host that replaces the request's."),
+  scheme: z
+    .enum(["http", "https"])
+    .optional()
+    .describe("Scheme that replaces the request's. Default: the request's own."),
+  port: port.optional().describe("Port in the new location. Not together with derivePort."),
+  derivePort: z
+    .enum(["FROM_PROTOCOL_DEFAULT", "FROM_REQUEST_PORT"])
+    .optional()
+    .describe("FROM_PROTOCOL_DEFAULT: 80 or 443 by scheme. FROM_REQUEST_PORT: as requested."),
+  redirectCode: z
+    .int()
+    .refine((v) => [301, 302, 303, 307, 308].includes(v), {
+      error: "must be 301, 302, 303, 307 or 308",
+    })
+    .optional()
+    .describe("Status of the answer. Default 301."),
+}).check(
+  across((value, report) => {
+    if (value.port !== undefined && value.derivePort !== undefined)
+      report("must have only one of port, derivePort");
+    if (value.uri !== undefined && value.prefixRewrite !== undefined)
+      report("must have only one of uri, prefixRewrite");
+    if (Object.keys(value).length === 0)
+      report("must have at least one of uri, authority, scheme, port, redirectCode");
+  }),
+);
+
+/** Of a body that every agent keeps in memory. */
+const BODY_LENGTH_MAX = 65_536;
+
+export const directResponse = fields({
+  status: z
+    .int()
+    .refine((v) => v >= 200 && v <= 599, { error: "must be a status from 200 to 599" })
+    .describe("Status of the answer."),
+  body: fields({
+    string: z
+      .string()
+      .max(BODY_LENGTH_MAX, `must be at most ${BODY_LENGTH_MAX} characters`)
+      .optional()
+      .describe("Text of the answer; set its type by `headers.response.set`."),
+    bytes: z
+      .base64("must be base64")
+      .max(BODY_LENGTH_MAX, `must be at most ${BODY_LENGTH_MAX} characters`)
+      .optional()
+      .describe("The same for what is no text, in base64."),
+  })
+    .check(
+      across(({ string, bytes }, report) => {
+        if (string !== undefined && bytes !== undefined)
+          report("must have only one of string, bytes");
+      }),
+    )
+    .optional()
+    .describe("Body of the answer. Default: none."),
+});
+
+export const rewrite = fields({
+  uri: z
+    .string()
+    .optional()
+    .describe("Replaces the path; where the match was a prefix, only that prefix."),
+  authority: authorityText.optional().describe("Replaces the Host header towards the upstream."),
+  uriRegexRewrite: fields({
+    match: regex.describe("RE2 regex; what it finds in the path is replaced."),
+    rewrite: z.string().describe("Replacement; \\1 to \\9 are groups of the match."),
+  })
+    .optional()
+    .describe("Replaces parts of the path. Not together with `uri`."),
+}).check(
+  across((value, report) => {
+    if (Object.keys(value).length === 0)
+      report("must have at least one of uri, authority, uriRegexRewrite");
+    if (value.uri !== undefined && value.uriRegexRewrite !== undefined)
+      report("must have only one of uri, uriRegexRewrite");
+  }),
+);
+
+export const retries = fields({
+  attempts: atLeast(0)
+    .optional()
+    .describe(
+      "Retries after the first try. Default 0, which switches retries off. Each costs the upstream a request.",
+    ),
+  perTryTimeout: duration
+    .optional()
+    .describe("Bound for each try. Default: the route's `timeout`."),
+  retryOn: retryOn
+    .optional()
+    .describe(
+      "Comma-separated conditions, status codes among them. Default connect-failure,refused-stream,unavailable,cancelled.",
+    ),
+  retryIgnorePreviousHosts: z
+    .boolean()
+    .optional()
+    .describe("Whether a retry goes to another endpoint than those that failed. Default true."),
+  backoff: duration
+    .optional()
+    .describe(
+      "Base of the jittered, doubling wait between tries. Default 25ms. Without `attempts` there are no retries, as in Istio.",
+    ),
+  retryRemoteLocalities: z
+    .boolean()
+    .optional()
+    .describe(
+      "Whether every third try goes to endpoints that are farther away than those that failed. Default false: only as many as the near ones have no room for.",
+    ),
+}).check(
+  across(({ attempts = 0, perTryTimeout, retryOn: on, retryRemoteLocalities }, report) => {
+    if (attempts === 0 && (perTryTimeout ?? on ?? retryRemoteLocalities) !== undefined)
+      report(
+        "must have no perTryTimeout, retryOn or retryRemoteLocalities when attempts is 0, the default (retries are off)",
+      );
+  }),
+);

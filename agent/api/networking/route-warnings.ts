@@ -1,0 +1,126 @@
+// What is allowed in a VirtualService and probably not meant.
+import type { HeaderOperationsSpec } from "../schema/http-fields.ts";
+import { RETRY_NEVER } from "../schema/policy-values.ts";
+import type { HttpMatchSpec } from "./http-match.ts";
+import type { HttpRouteSpec, VirtualServiceSpec } from "./virtual-service.ts";
+
+type Warning = readonly [path: readonly (string | number)[], reason: string];
+
+export const routeWarnings = ({ http = [], tcp = [] }: VirtualServiceSpec): Warning[] => [
+  ...neverReached("http", http),
+  ...neverReached("tcp", tcp),
+  ...http.flatMap(unforwarded),
+  ...http.flatMap(({ retries }, i) =>
+    RETRY_NEVER.filter((word) => retries?.retryOn?.includes(word)).map(
+      (word): Warning => [
+        ["spec", "http", i, "retries", "retryOn"],
+        `has \`${word}\`, which is never the case, as in Istio`,
+      ],
+    ),
+  ),
+  ...http.flatMap(({ match = [] }, i) =>
+    match.flatMap((one, j) => unaskedSource(one, ["spec", "http", i, "match", j])),
+  ),
+  ...[http, tcp].flatMap((routes, kind) =>
+    routes.flatMap(({ route = [] }, i): Warning[] =>
+      route.length === 1 && route[0]?.weight === 0
+        ? [
+            [
+              ["spec", kind === 0 ? "http" : "tcp", i, "route", 0, "weight"],
+              "is not used: the only destination gets everything",
+            ],
+          ]
+        : [],
+    ),
+  ),
+  ...http.flatMap(({ headers, route = [] }, i) => [
+    ...clientWritten(headers, ["spec", "http", i, "headers"]),
+    ...route.flatMap((one, j) =>
+      clientWritten(one.headers, ["spec", "http", i, "route", j, "headers"]),
+    ),
+  ]),
+  ...tcp.flatMap(({ match = [] }, i) =>
+    match.flatMap(({ sourceSubnet }, j): Warning[] =>
+      sourceSubnet === undefined
+        ? []
+        : [
+            [
+              ["spec", "tcp", i, "match", j, "sourceSubnet"],
+              "is ignored, as in Istio: choose callers by sourceLabels or sourceNamespace",
+            ],
+          ],
+    ),
+  ),
+  ...http.flatMap(({ corsPolicy = {} }, i): Warning[] => {
+    const { allowOrigin, allowOrigins = allowOrigin?.map((exact) => ({ exact })) } = corsPolicy;
+    const isForAll = allowOrigins?.some(({ exact }) => exact === "*") === true;
+    const path = ["spec", "http", i, "corsPolicy", "allowCredentials"];
+    return isForAll && corsPolicy.allowCredentials === true
+      ? [[path, "lets pages of every origin use their visitors' logins: name the origins"]]
+      : [];
+  }),
+];
+
+function clientWritten(
+  headers: HeaderOperationsSpec | undefined,
+  path: readonly (string | number)[],
+): Warning[] {
+  const { set = {}, add = {} } = headers?.request ?? {};
+  return Object.entries({ set, add }).flatMap(([where, edits]) =>
+    Object.keys(edits)
+      .filter((name) => name.toLowerCase() === "x-forwarded-client-cert")
+      .map(
+        (name): Warning => [
+          [...path, "request", where, name],
+          "is ignored: apps learn by it who calls, so agents alone write it",
+        ],
+      ),
+  );
+}
+
+/** Of a route that answers by itself. */
+function unforwarded(route: HttpRouteSpec, i: number): Warning[] {
+  if ((route.route ?? route.delegate) !== undefined) return [];
+  const { headers: { request, response } = {}, timeout, retries, mirror, mirrors } = route;
+  const unused: readonly (readonly [value: unknown, ...path: string[]])[] = [
+    [timeout, "timeout"],
+    [retries, "retries"],
+    [mirror, "mirror"],
+    [mirrors, "mirrors"],
+    [request, "headers", "request"],
+    [response?.remove, "headers", "response", "remove"],
+  ];
+  return unused.flatMap(([value, ...path]): Warning[] =>
+    value === undefined
+      ? []
+      : [[["spec", "http", i, ...path], "is not used: this route forwards no request"]],
+  );
+}
+
+function neverReached(
+  name: string,
+  routes: readonly { match?: unknown[] | undefined }[],
+): Warning[] {
+  const catchAll = routes.findIndex((route) => (route.match ?? []).length === 0);
+  return routes.flatMap((_, i) =>
+    catchAll >= 0 && i > catchAll
+      ? [[["spec", name, i], `is never used: rule ${catchAll} before it matches everything`]]
+      : [],
+  );
+}
+
+/** Istio's rule; the writer may think that all of it must hold. */
+const unaskedSource = (
+  { gateways = [], ...match }: HttpMatchSpec,
+  path: readonly (string | number)[],
+): Warning[] =>
+  (["sourceLabels", "sourceNamespace"] as const).flatMap((name) =>
+    gateways.length === 0 || match[name] === undefined
+      ? []
+      : [
+          [
+            [...path, name],
+            "is not used beside `gateways`: remove `gateways` to choose callers by it",
+          ],
+        ],
+  );

@@ -1,0 +1,27 @@
+// Warnings about fields of a ServiceEntry that Istio accepts and does not use.
+import { saysUdp } from "../schema/port-protocol.ts";
+import type { ServiceEntrySpec } from "./service-entry.ts";
+
+type Warning = readonly [path: readonly (string | number)[], reason: string];
+
+export function serviceEntryWarnings(spec: ServiceEntrySpec): Warning[] {
+  const { hosts, ports, resolution = "NONE", endpoints = [], workloadSelector } = spec;
+  const isOriginal = resolution === "NONE";
+  const isWild = hosts.some((host) => host.startsWith("*"));
+  const found: Warning[] = ports.flatMap((port, i): Warning[] => {
+    const at = ["spec", "ports", i];
+    if (saysUdp(port) && (isOriginal || isWild))
+      return [[at, "is not used, as in Istio: datagrams go where their sender wants"]];
+    if (!isOriginal || port.targetPort === undefined) return [];
+    return [[[...at, "targetPort"], "is not used with resolution NONE: the dialled port holds"]];
+  });
+  if (resolution === "DYNAMIC_DNS" && endpoints.length > 0)
+    found.push([["spec", "endpoints"], "are not used with resolution DYNAMIC_DNS, as in Istio"]);
+  if (workloadSelector === undefined) return found;
+  const selector = ["spec", "workloadSelector"];
+  if (isOriginal || resolution === "DYNAMIC_DNS")
+    found.push([selector, `is not used with resolution ${resolution}, as in Istio`]);
+  else if (Object.keys(workloadSelector.labels).length === 0)
+    found.push([selector, "has no labels, so it picks every workload of the namespace"]);
+  return found;
+}

@@ -1,0 +1,88 @@
+// What `meshctl adopt --observe` saw on one host, as it is kept in a file and sent to the server.
+import * as z from "zod";
+import { err, ok, type Result } from "../../base/result.ts";
+import { isAddress } from "../schema/schema-parts.ts";
+
+/** PUT, over the host's own mTLS. */
+export const OBSERVATION_PATH = "/v1/observation";
+export const LISTENERS_MAX = 1_024;
+
+/** How a TCP connection began. `greeting`: the server sent first. `other`: the client sent something else. */
+export const OPENINGS = ["http", "http2", "tls", "greeting", "other"] as const;
+export type Opening = (typeof OPENINGS)[number];
+
+const name = z.string().max(256);
+const container = z.string().regex(/^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,127}$/);
+const port = z.int().min(1).max(65_535);
+const protocol = z.enum(["tcp", "udp"]);
+const count = z.int().min(0);
+const time = z.iso.datetime();
+/** A proposal names hosts in commands that people copy, so a hostile host must not choose more than a name. */
+const HOST_NAME = /^[a-z0-9][a-z0-9._-]{0,252}$/i;
+export const isHostName = (text: string): boolean => HOST_NAME.test(text);
+const address = z.string().refine(isAddress, "must be an IP address");
+
+/** A port on which a program of the host takes calls. */
+const listener = z.strictObject({
+  protocol,
+  port,
+  /** `0.0.0.0` and `::` are all of a family. */
+  addresses: z.array(address),
+  /** Who serves the calls: of a program that root started, the user it then runs as. */
+  uid: count,
+  /** Undefined: a user without a name. */
+  user: name.optional(),
+  program: name,
+  /** Of systemd. */
+  unit: name.optional(),
+  /** The host publishes the port for this container. */
+  container: container.optional(),
+  /** Connections by their first bytes. Absent: none sent any during the watch. */
+  openings: z.partialRecord(z.enum(OPENINGS), count).optional(),
+  /** A Workload has it. */
+  isDeclared: z.literal(true).optional(),
+});
+export type Listener = z.infer<typeof listener>;
+
+export const observation = z.strictObject({
+  /** The host's name in the mesh. */
+  host: z.string().refine(isHostName, "must be a host's name"),
+  from: time,
+  until: time,
+  /** The host's own, without loopback. */
+  addresses: z.array(address).max(1_024),
+  /** Addresses of its named containers. */
+  containers: z.array(z.strictObject({ name: container, address })).optional(),
+  listeners: z.array(listener).max(LISTENERS_MAX),
+  /** TCP connections, and datagrams of UDP. */
+  received: z.array(z.strictObject({ protocol, port, from: address, count })),
+  /** Calls of local programs and containers. */
+  opened: z.array(
+    z.strictObject({
+      uid: count,
+      user: name.optional(),
+      /** If present, `uid` has no meaning. */
+      container: container.optional(),
+      /** Absent: TCP. */
+      protocol: protocol.optional(),
+      to: address,
+      port,
+      count,
+    }),
+  ),
+});
+export type Observation = z.infer<typeof observation>;
+
+/** What a file holds; else why it is no observation. */
+export function parseObservation(text: string): Result<Observation, string> {
+  let value: unknown;
+  try {
+    value = JSON.parse(text);
+  } catch {
+    return err("is no JSON");
+  }
+  const parsed = observation.safeParse(value);
+  if (parsed.success) return ok(parsed.data);
+  const [{ path = [], message = "" } = {}] = parsed.error.issues;
+  return err(`${path.join(".") || "the whole"}: ${message}`);
+}

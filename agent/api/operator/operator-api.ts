@@ -1,0 +1,316 @@
+// What the operator's CLI and the config server say to each other: JSON over HTTPS, `Authorization: Bearer OPERATOR_TOKEN`.
+// Anything but 2xx carries an ApiError (agent/api/session/session.ts).
+import type { Problem } from "../../base/result.ts";
+import type { ClosedPart, ResourceDocument } from "../session/session.ts";
+import type { AuditRecord } from "./audit.ts";
+import type { Role } from "./roles.ts";
+
+export const OPERATOR_BODY_BYTES_MAX = 33_554_432;
+
+/** POST /v1/apply, with ?dryRun=1 to be told without storing. All or nothing. 409 `agents_cannot_run` names the hosts and fields that
+ *  cannot be enforced; ?force=1 stores it all the same. */
+export interface ApplyRequest {
+  readonly documents: readonly ResourceDocument[];
+}
+export interface ApplyResponse {
+  readonly epoch: number;
+  /** Agents that ack this version run it. Unchanged if nothing changed. */
+  readonly version: number;
+  readonly results: readonly AppliedResource[];
+  readonly warnings: readonly Problem[];
+}
+export interface AppliedResource {
+  /** See refOf in agent/api/resource.ts: `GROUP/KIND/NAMESPACE/NAME`. */
+  readonly ref: string;
+  /** Only an undo deletes. */
+  readonly change: "created" | "configured" | "unchanged" | "deleted";
+}
+
+/** POST /v1/validate: as apply, and compiled as agents would, but nothing is compared or stored. */
+export interface ValidateResponse {
+  readonly problems: readonly Problem[];
+}
+
+/** GET /v1/resources?kind=&namespace=&name= */
+export interface ListResponse {
+  readonly version: number;
+  readonly resources: readonly ResourceDocument[];
+}
+
+/** DELETE /v1/resources/:apiVersion/:kind/:namespace/:name, apiVersion URL-encoded; 404 `not_found` if it is not there. */
+export interface DeleteResponse {
+  readonly epoch: number;
+  readonly version: number;
+}
+
+/** DELETE /v1/hosts/:name; 404 `not_found` if there is no such host. */
+export interface ExpelResponse {
+  /** Id of the group token with which the host joined. Absent: it had none, or that token admits no more hosts. */
+  readonly validGroupToken?: string;
+  readonly epoch: number;
+  readonly version: number;
+}
+
+/** GET /v1/grants: which service accounts each joined host may hold. */
+export interface GrantsResponse {
+  readonly hosts: readonly GrantView[];
+}
+export interface GrantView {
+  readonly host: string;
+  /** `NAMESPACE/ACCOUNT`, sorted. */
+  readonly serviceAccounts: readonly string[];
+}
+/** POST /v1/hosts/:name/grants. `set`: these and no others. */
+export interface GrantRequest {
+  readonly change: "add" | "remove" | "set";
+  readonly serviceAccounts: readonly string[];
+}
+export interface GrantResponse extends GrantView {
+  readonly isChanged: boolean;
+}
+
+/** POST /v1/tokens */
+export interface TokenRequest {
+  /** With `group`: a name pattern such as `web-*`. */
+  readonly host: string;
+  /** `NAMESPACE/ACCOUNT` */
+  readonly serviceAccounts: readonly string[];
+  readonly ttlSeconds: number;
+  /** Where the host is reached, if that is not what the server sees. */
+  readonly address?: string;
+  /** Labels of each host that joins with the token. */
+  readonly labels?: { readonly [name: string]: string };
+  /** The server removes such a host after it has been away for this long. Default: never. */
+  readonly removeAfterSeconds?: number;
+  /** Present: the token can be used many times. */
+  readonly group?: TokenGroup;
+}
+export interface TokenGroup {
+  /** Tokens with the same group name count the same hosts, so a token can be rotated. */
+  readonly name: string;
+  /** The token admits no host while the group has this many members. */
+  readonly hostsMax: number;
+  /** Address blocks from which hosts may join. Absent: any address. */
+  readonly from?: readonly string[] | undefined;
+}
+export interface TokenResponse {
+  /** Shown once: only its hash is kept. */
+  readonly token: string;
+}
+
+/** GET /v1/tokens: those that can still be used. */
+export interface TokensResponse {
+  readonly tokens: readonly TokenView[];
+}
+export interface TokenView {
+  /** For DELETE /v1/tokens/:id; not secret. */
+  readonly id: string;
+  readonly host: string;
+  readonly serviceAccounts: readonly string[];
+  readonly createdBy: string;
+  readonly createdAtMs: number;
+  readonly expiresAtMs: number;
+  readonly labels?: { readonly [name: string]: string };
+  readonly removeAfterMs?: number;
+  /** `hosts`: the group's current number of members. */
+  readonly group?: TokenGroup & { readonly hosts: number };
+}
+
+/** DELETE /v1/tokens/:id. With ?expel=1 it also removes the hosts that joined with the group token, even if the token has ended. */
+export interface RevokeTokenResponse {
+  /** Hosts that joined with the group token and are still members. Absent from servers without group tokens. */
+  readonly remaining?: readonly string[];
+  readonly expelled?: readonly string[];
+}
+
+/** GET /v1/hosts */
+export interface HostsResponse {
+  readonly hosts: readonly HostView[];
+}
+export interface HostView {
+  readonly name: string;
+  readonly labels: { readonly [name: string]: string };
+  /** `NAMESPACE/NAME` of the Workloads that name or select the host. */
+  readonly workloads: readonly string[];
+  readonly group?: { readonly name: string; readonly tokenId: string };
+  /** Absent: the server never removes the host. */
+  readonly removeAfterMs?: number;
+  /** For how long this server has missed the host. Only for hosts with `removeAfterMs`. */
+  readonly awayMs?: number;
+}
+
+/** POST /v1/hosts/:name/settings */
+export interface HostSettingsRequest {
+  /** Null removes a label. Labels that are not named stay. */
+  readonly labels: { readonly [name: string]: string | null };
+  /** Null: never remove the host. Absent: unchanged. */
+  readonly removeAfterSeconds?: number | null | undefined;
+  readonly isDryRun: boolean;
+}
+export interface HostSettingsResponse {
+  readonly host: HostView;
+  /** `NAMESPACE/NAME` of the Workloads that the host gains and loses. */
+  readonly gained: readonly string[];
+  readonly lost: readonly string[];
+}
+
+/** DELETE /v1/overdue-hosts: removes all hosts that have been away for their removal time, also while removals are held. */
+export interface PruneResponse {
+  readonly removed: readonly string[];
+}
+
+/** Letters, digits, `.`, `_`, `-` and `@`. */
+export const isOperatorName = (text: string): boolean =>
+  /^[A-Za-z0-9][A-Za-z0-9._@-]{0,63}$/.test(text);
+
+/** GET /v1/operators */
+export interface OperatorsResponse {
+  readonly operators: readonly OperatorView[];
+}
+export interface OperatorView {
+  readonly name: string;
+  readonly isReadOnly: boolean;
+  /** Namespaces of a writer. Absent: a reader or an admin. */
+  readonly writes?: readonly string[];
+  /** Namespaces of its `tap:` roles. Absent: none. */
+  readonly taps?: readonly string[];
+  readonly createdAtMs: number;
+  /** Absent: the server itself. */
+  readonly createdBy?: string;
+  /** Absent: never. So are tokens that earlier versions made. */
+  readonly expiresAtMs?: number;
+}
+
+/** POST /v1/operators */
+export interface OperatorRequest {
+  readonly name: string;
+  readonly ttlSeconds: number;
+  /** Default: the roles of the operator whose token this replaces; for a new operator, admin. */
+  readonly roles?: readonly Role[];
+  /** The same as the role `read`. */
+  readonly isReadOnly?: boolean;
+  /** Replace the token of the operator who has this name. */
+  readonly replaces?: boolean;
+}
+export interface OperatorResponse extends RevokedGroupTokens {
+  /** Ids of the group tokens that the operator created before, and that stay valid. Absent: none. */
+  readonly keptGroupTokens?: readonly string[];
+  /** Shown once: only its hash is kept. */
+  readonly token: string;
+  readonly expiresAtMs: number;
+  /** Absent: an older server. */
+  readonly roles?: readonly Role[];
+}
+
+/** Part of each answer to a change that can revoke an operator's join tokens. */
+export interface RevokedGroupTokens {
+  /** Names of the groups that lost a token. Absent: none. */
+  readonly groupsThatLostTokens?: readonly string[];
+}
+
+/** PUT /v1/operators/:name/roles, request and answer. */
+export interface RolesResponse extends RevokedGroupTokens {
+  readonly roles: readonly Role[];
+}
+
+/** POST /v1/operators/:name/extend */
+export interface ExtendRequest {
+  readonly ttlSeconds: number;
+}
+export interface ExtendResponse {
+  readonly expiresAtMs: number;
+}
+
+/** DELETE /v1/operators/:name */
+export interface RevokeResponse extends RevokedGroupTokens {
+  /** Hosts whose unused join tokens ended with the operator. */
+  readonly uninvited: readonly string[];
+  /** Operators whom the revoked one made. */
+  readonly made: readonly string[];
+  /** Operators left whose token is valid and changes things. */
+  readonly left: number;
+}
+
+/** GET /v1/audit, newest first; see AuditFilter. */
+export interface AuditResponse {
+  readonly records: readonly AuditRecord[];
+}
+
+/** Header of answers to an operator whose token ends soon: `NAME TIME`, in ISO 8601. */
+export const EXPIRES_FIELD = "ironmesh-operator-expires";
+
+/** STATE_DIR/local-access.json of a running server: root there manages operators without a token of his own. */
+export const LOCAL_ACCESS_FILE = "local-access.json";
+export interface LocalAccess {
+  /** https URL. */
+  readonly server: string;
+  readonly caPem: string;
+  /** Valid until the server stops. */
+  readonly token: string;
+}
+
+/** GET /v1/status */
+export interface MeshStatus {
+  readonly epoch: number;
+  readonly version: number;
+  readonly hosts: readonly HostStatus[];
+  /** Sentences about group tokens, host selectors and held removals that need an operator. Absent: none. */
+  readonly groupWarnings?: readonly string[];
+  /** Certificates of gateways that end soon or have ended, the first to end first; absent: none. */
+  readonly credentialsEnding?: readonly { readonly name: string; readonly notAfterMs: number }[];
+  /** Sorted by name; absent: none. */
+  readonly sources?: readonly SourceStatus[];
+  /** Of TaskWorkloads: selected tasks that have no identity, and why. Absent: none. */
+  readonly taskWarnings?: readonly Problem[];
+}
+/** A platform whose services and tasks the mesh follows, as the answering server sees it. */
+export interface SourceStatus {
+  readonly name: string;
+  /** Absent: `unfollowed`. */
+  readonly type?: string;
+  /** In every state but `following`, the mesh uses what it stored last. `unfollowed`: stored, and not in this server's options. */
+  readonly state: "starting" | "following" | "away" | "unfollowed";
+  /** Wall time at which the state began. */
+  readonly sinceMs?: number;
+  readonly problem?: string;
+  readonly next?: string;
+  /** What the mesh has stored of it. */
+  readonly services: number;
+  readonly endpoints: number;
+  readonly tasks: number;
+  /** What was left out, and why. */
+  readonly notes: readonly string[];
+}
+export interface HostStatus {
+  readonly name: string;
+  readonly address: string | undefined;
+  readonly isConnected: boolean;
+  readonly agentVersion: string | undefined;
+  readonly ackedVersion: number | undefined;
+  /** Why the agent refused the latest version it was sent. */
+  readonly nack?: { readonly version: number; readonly reasons: readonly string[] };
+  readonly certificateExpiresAtMs: number | undefined;
+  /** Resources that it refuses more by than they say, because its agent cannot enforce all of them; absent: none. */
+  readonly closed?: readonly ClosedPart[];
+  /** Other machines that show this host's certificate, and are refused; the latest last. */
+  readonly copies?: readonly SeenAt[];
+  /** Where it was seen last: it keeps changing its address, so `address` is kept. */
+  readonly restless?: SeenAt;
+  /** Its clock against most of the mesh's, where that is why it gets no traffic. */
+  readonly clockAheadMs?: number;
+}
+export interface SeenAt {
+  readonly address: string;
+  readonly sinceMs: number;
+}
+
+/** POST /v1/login: is this token an operator's? */
+export interface LoginResponse {
+  readonly operator: string;
+  /** Absent: an older server. */
+  readonly roles?: readonly Role[];
+  /** Absent: never, or an older server. */
+  readonly expiresAtMs?: number | undefined;
+  /** Of a person who logged in by OpenID Connect: what bindings can name (oidc.ts). */
+  readonly subjects?: readonly string[];
+}

@@ -1,0 +1,50 @@
+// Roles of operators. Every role reads the whole mesh. docs/operators.md says what each role may change.
+import { ROOT_NAMESPACE } from "../resource.ts";
+import { SYSTEM_NAMESPACE } from "../schema/spiffe.ts";
+
+export type Role = "read" | `write:${string}` | `tap:${string}` | "admin";
+
+/** Roles of one token or one binding. */
+export const ROLES_MAX = 64;
+
+const WRITE = "write:";
+const TAP = "tap:";
+const NAMESPACE = /^[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?$/;
+
+/** Why the text is no role, as the end of a sentence. Undefined: it is a role. */
+export function roleProblem(text: string): string | undefined {
+  if (text === "read" || text === "admin") return undefined;
+  if (text === `${TAP}*` || (text.startsWith(TAP) && NAMESPACE.test(text.slice(TAP.length))))
+    return undefined;
+  const namespace = text.startsWith(WRITE) ? text.slice(WRITE.length) : "";
+  if (!NAMESPACE.test(namespace))
+    return "must be read, write:NAMESPACE, tap:NAMESPACE, tap:* or admin";
+  if (namespace === ROOT_NAMESPACE || namespace === SYSTEM_NAMESPACE)
+    return `names ${namespace}, whose resources apply to the whole mesh: use the role admin`;
+  return undefined;
+}
+
+export const isRole = (text: string): text is Role => roleProblem(text) === undefined;
+export const isAdmin = (roles: readonly Role[]): boolean => roles.includes("admin");
+export const writerOf = (namespace: string): Role => `${WRITE}${namespace}`;
+
+/** The namespaces of the `write:` roles. */
+export const writtenBy = (roles: readonly Role[]): string[] =>
+  roles.filter((role) => role.startsWith(WRITE)).map((role) => role.slice(WRITE.length));
+
+export const tapperOf = (namespace: string): Role => `${TAP}${namespace}`;
+
+/** The namespaces of the `tap:` roles; `*`: all. */
+export const tappedBy = (roles: readonly Role[]): string[] =>
+  roles.filter((role) => role.startsWith(TAP)).map((role) => role.slice(TAP.length));
+
+/** Whether these roles may see single calls of a namespace, by `meshctl tap`, `logs` or `explain ID`. A writer may not. */
+export const mayTap = (roles: readonly Role[], namespace: string): boolean =>
+  isAdmin(roles) || roles.includes(tapperOf("*")) || roles.includes(tapperOf(namespace));
+
+/** Sorted, and without `read` beside a role that includes it. Empty stays empty: no access. */
+export function leastRoles(roles: readonly Role[]): Role[] {
+  if (isAdmin(roles)) return ["admin"];
+  const others = [...new Set(roles)].filter((role) => role !== "read").sort();
+  return others.length > 0 || roles.length === 0 ? others : ["read"];
+}

@@ -1,0 +1,18 @@
+// Ports on which agents take clients from outside: all but those that each agent has for itself. It could listen there a second time, and the gateway
+// would get a part of the mesh's own connections.
+import { METRICS_PORT } from "../session/admin.ts";
+import { GOSSIP_PORT } from "../session/gossip.ts";
+import { MESH_PORT } from "../session/mesh-wire.ts";
+import { across, port } from "./schema-parts.ts";
+
+/** agent/control/state/options.ts names the others. */
+const OWN = [15_001, 15_006, 15_007, MESH_PORT, METRICS_PORT, 15_053, GOSSIP_PORT];
+const OUTBOUND = { first: 15_101, last: 15_199 };
+
+export const edgePort = port.check(
+  across((number, report) => {
+    const isOutbound = number >= OUTBOUND.first && number <= OUTBOUND.last;
+    if (isOutbound || OWN.includes(number))
+      report(`must not be ${number}, on which every agent listens itself: choose another`);
+  }),
+);

@@ -1,0 +1,143 @@
+// A resource's metadata: names that fit DNS and the mesh wire, labels that fit selectors, nothing unknown.
+import type { Problem } from "../../base/result.ts";
+import { DEFAULT_NAMESPACE, type Kind, MESH_CONFIG_NAME, ROOT_NAMESPACE } from "../resource.ts";
+import type { ResourceDocument } from "../session/session.ts";
+import { DRY_RUN, isDryRunText } from "./policy-values.ts";
+import { suggest } from "./suggest.ts";
+import { TRACE_URL, traceUrlProblem } from "./trace-url.ts";
+
+export interface Finding {
+  readonly path: readonly (string | number)[];
+  readonly reason: string;
+  readonly severity: Problem["severity"];
+}
+
+export type Mapping = { readonly [name: string]: unknown };
+export const isMapping = (value: unknown): value is Mapping =>
+  typeof value === "object" && value !== null && !Array.isArray(value);
+
+export const missing = (value: unknown): string =>
+  value === undefined ? "is missing" : "must be text";
+export const unknownField = (name: string, known: readonly string[]): string => {
+  const near = suggest(name, known);
+  if (near !== undefined) return `is not a field here; did you mean \`${near}\`?`;
+  return `is not a field here; known are ${known.join(", ")}`;
+};
+
+const METADATA = ["name", "namespace", "labels", "annotations"];
+/** Kubernetes' own records, which `kubectl get -o yaml` prints. They say nothing about traffic. `meshctl get -o yaml` prints the first one too. */
+const RECORDS = [
+  "creationTimestamp",
+  "uid",
+  "resourceVersion",
+  "generation",
+  "managedFields",
+  "selfLink",
+  "generateName",
+  "deletionGracePeriodSeconds",
+];
+/** These have an effect in Kubernetes and none here. */
+const WITHOUT_EFFECT: ReadonlyMap<string, string> = new Map([
+  ["ownerReferences", "is not used: the resource stays when its owner is deleted"],
+  ["finalizers", "is not used: nothing delays the resource's deletion here"],
+  ["deletionTimestamp", "is not used: Kubernetes is deleting the resource, and it stays here"],
+]);
+/** The whole resource once more, as text. */
+const LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration";
+
+/** RFC 1123 subdomain; names of Workloads are one label, since the mesh wire writes them into SNI. */
+const SUBDOMAIN = /^[a-z0-9](?:[-a-z0-9]*[a-z0-9])?(?:\.[a-z0-9](?:[-a-z0-9]*[a-z0-9])?)*$/;
+const LABEL = /^[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?$/;
+const LABEL_VALUE = /^(?:[a-z0-9](?:[-a-z0-9_.]{0,61}[a-z0-9])?)?$/i;
+const AS_LABEL = "must be a DNS label: at most 63 of a-z, 0-9 and -, not first or last";
+
+type Refuse = (path: readonly string[], reason: string) => void;
+
+/** Adds what is wrong to `findings`; undefined if there is no name to go by. */
+export function readMetadata(
+  metadata: unknown,
+  kind: Kind,
+  findings: Finding[],
+): ResourceDocument["metadata"] | undefined {
+  const refuse: Refuse = (path, reason) => {
+    findings.push({ path: ["metadata", ...path], reason, severity: "error" });
+  };
+  if (!isMapping(metadata)) {
+    refuse([], metadata === undefined ? "is missing" : "must be a mapping");
+    return undefined;
+  }
+  checkFields(metadata, refuse, findings);
+  const { name, namespace = DEFAULT_NAMESPACE } = metadata;
+  checkNames(kind, name, namespace, refuse);
+  const labels = readTexts(metadata, "labels", refuse);
+  const annotations = readTexts(metadata, "annotations", refuse);
+  if (annotations?.[DRY_RUN] !== undefined) checkDryRun(kind, annotations[DRY_RUN], findings);
+  if (annotations?.[TRACE_URL] !== undefined) {
+    const problem =
+      kind === "MeshConfig" ? traceUrlProblem(annotations[TRACE_URL]) : "belongs in the MeshConfig";
+    if (problem !== undefined) refuse(["annotations", TRACE_URL], problem);
+  }
+  if (typeof name !== "string" || typeof namespace !== "string") return undefined;
+  return {
+    name,
+    namespace,
+    ...(labels === undefined ? {} : { labels }),
+    ...(annotations === undefined ? {} : { annotations }),
+  };
+}
+
+function checkDryRun(kind: Kind, text: string, findings: Finding[]): void {
+  const path = ["metadata", "annotations", DRY_RUN];
+  if (kind !== "AuthorizationPolicy") {
+    const reason =
+      "is not used: only an AuthorizationPolicy can be a dry run, and this is enforced";
+    findings.push({ path, reason, severity: "warning" });
+  } else if (!isDryRunText(text))
+    findings.push({ path, reason: 'must be "true" or "false"', severity: "error" });
+}
+
+function checkFields(metadata: Mapping, refuse: Refuse, findings: Finding[]): void {
+  for (const name of Object.keys(metadata)) {
+    const unused = WITHOUT_EFFECT.get(name);
+    if (METADATA.includes(name) || RECORDS.includes(name)) continue;
+    if (unused === undefined) refuse([name], unknownField(name, METADATA));
+    else findings.push({ path: ["metadata", name], reason: unused, severity: "warning" });
+  }
+}
+
+function checkNames(kind: Kind, name: unknown, namespace: unknown, refuse: Refuse): void {
+  const isOneLabel = ["Workload", "WorkloadEntry", "WorkloadGroup", "TaskWorkload"].includes(kind);
+  if (typeof name !== "string") refuse(["name"], missing(name));
+  else if (isOneLabel && !LABEL.test(name)) refuse(["name"], AS_LABEL);
+  else if (name.length > 253 || !SUBDOMAIN.test(name))
+    refuse(["name"], "must be a DNS name in lower case: a-z, 0-9, - and .");
+  if (typeof namespace !== "string") refuse(["namespace"], missing(namespace));
+  else if (!LABEL.test(namespace)) refuse(["namespace"], AS_LABEL);
+  if (kind !== "MeshConfig") return;
+  const ofMesh = "the mesh has one MeshConfig";
+  if (name !== MESH_CONFIG_NAME) refuse(["name"], `must be ${MESH_CONFIG_NAME}: ${ofMesh}`);
+  if (namespace !== ROOT_NAMESPACE) refuse(["namespace"], `must be ${ROOT_NAMESPACE}: ${ofMesh}`);
+}
+
+/** Label values select endpoints, so they must be text and bounded; `version: 1` without quotes is a number. */
+function readTexts(
+  metadata: Mapping,
+  field: "labels" | "annotations",
+  refuse: Refuse,
+): Record<string, string> | undefined {
+  const value = metadata[field];
+  if (value === undefined || value === null) return undefined;
+  if (!isMapping(value)) {
+    refuse([field], "must be a mapping");
+    return undefined;
+  }
+  const texts: [string, string][] = [];
+  for (const [name, text] of Object.entries(value)) {
+    if (typeof text !== "string")
+      refuse([field, name], `must be text: write "${String(text)}" in quotes`);
+    else if (field === "labels" && !LABEL_VALUE.test(text))
+      refuse([field, name], "must be at most 63 letters, digits, -, _ and .");
+    else if (name !== LAST_APPLIED) texts.push([name, text]);
+  }
+  return Object.fromEntries(texts);
+}

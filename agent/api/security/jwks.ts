@@ -1,0 +1,96 @@
+// Key sets of token issuers (RFC 7517): which keys may verify a signature here, and which are refused by name. No schema is loaded for it.
+import { isMapping } from "../schema/metadata.ts";
+
+/** Signature algorithms that are accepted, each with the family of its keys and their curve (RFC 7518 3.1, RFC 8037). Never `none`, and none
+ *  by a shared secret: whoever verifies could sign. */
+const FAMILY_OF: Readonly<Record<string, readonly [family: string, curve?: string]>> = {
+  RS256: ["RSA"],
+  RS384: ["RSA"],
+  RS512: ["RSA"],
+  PS256: ["RSA"],
+  PS384: ["RSA"],
+  PS512: ["RSA"],
+  ES256: ["EC", "P-256"],
+  ES384: ["EC", "P-384"],
+  ES512: ["EC", "P-521"],
+  EdDSA: ["OKP", "Ed25519"],
+  Ed25519: ["OKP", "Ed25519"],
+};
+export const isTokenAlgorithm = (name: unknown): name is string =>
+  typeof name === "string" && Object.hasOwn(FAMILY_OF, name);
+
+/** A public key as its issuer publishes it. */
+export type PublicKey = { readonly [name: string]: unknown };
+
+/** Keys of one issuer that are used; what an issuer publishes beyond that is ignored. */
+export const KEYS_MAX = 64;
+export const KEY_SET_CHARS_MAX = 256 * 1024;
+
+const FAMILIES = ["RSA", "EC", "OKP"];
+
+/** Keys that can verify signatures; others of the set (for encryption, of unknown kinds) are left out, as RFC 7517 (5) asks. Undefined: it
+ *  is no key set. */
+export function parseKeySet(text: string): readonly PublicKey[] | undefined {
+  if (text.length > KEY_SET_CHARS_MAX) return undefined;
+  const set = parseJson(text);
+  if (!isMapping(set) || !Array.isArray(set["keys"])) return undefined;
+  return set["keys"].filter(isForSignatures).map(publicPart).slice(0, KEYS_MAX);
+}
+
+function parseJson(text: string): unknown {
+  try {
+    return JSON.parse(text);
+  } catch {
+    return undefined;
+  }
+}
+
+const isForSignatures = (key: unknown): key is PublicKey =>
+  isMapping(key) &&
+  FAMILIES.some((family) => family === key["kty"]) &&
+  (key["use"] === undefined || key["use"] === "sig") &&
+  (key["alg"] === undefined || isTokenAlgorithm(key["alg"]));
+
+const PUBLIC = ["kty", "kid", "alg", "use", "n", "e", "crv", "x", "y"];
+const publicPart = (key: PublicKey): PublicKey =>
+  Object.fromEntries(Object.entries(key).filter(([name]) => PUBLIC.includes(name)));
+
+/** Why a resource must not hold this key set; undefined: it may. */
+export function keySetProblem(text: string): string | undefined {
+  const set = parseJson(text);
+  if (!isMapping(set) || !Array.isArray(set["keys"]))
+    return 'must be a JSON Web Key Set: {"keys": [...]}';
+  const keys: readonly unknown[] = set["keys"];
+  const isSecret = (key: unknown): boolean =>
+    isMapping(key) && (key["kty"] === "oct" || key["d"] !== undefined);
+  const secret = keys.findIndex(isSecret);
+  if (secret >= 0)
+    return `has a secret as keys[${secret}]: write public keys only, and replace that one, since others may have read it`;
+  if (parseKeySet(text)?.length === 0)
+    return "has no key that verifies signatures (RSA, EC or OKP)";
+  return undefined;
+}
+
+export function keysUrlProblem(text: string): string | undefined {
+  const url = URL.parse(text);
+  if (url === null || text.length > 2048 || !/^https?:$/.test(url.protocol) || url.hostname === "")
+    return "must be a URL with http:// or https://, of at most 2048 characters";
+  if (url.username !== "" || url.password !== "") return "must not hold a user or password";
+  return undefined;
+}
+
+/** Keys that may have signed a token with this header. A key or token without a `kid` may mean any, as in Envoy. */
+export function keysFor(
+  keys: readonly PublicKey[],
+  algorithm: string,
+  id: string | undefined,
+): readonly PublicKey[] {
+  const [family, curve] = FAMILY_OF[algorithm] ?? [];
+  return keys.filter(
+    ({ kty, crv, alg, kid }) =>
+      kty === family &&
+      (curve === undefined || crv === curve) &&
+      (alg === undefined || alg === algorithm) &&
+      (id === undefined || kid === undefined || kid === id),
+  );
+}

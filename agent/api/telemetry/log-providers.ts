@@ -1,0 +1,211 @@
+// The access log in the MeshConfig: `accessLogFile` and its format, and the providers that a Telemetry can name.
+// https://istio.io/latest/docs/reference/config/istio.mesh.v1alpha1/#MeshConfig-ExtensionProvider-EnvoyFileAccessLogProvider
+import * as z from "zod";
+import { err, ok, type Result } from "../../base/result.ts";
+import { across, fields, type Report } from "../schema/schema-parts.ts";
+import { LOG_DIR } from "../session/admin.ts";
+import {
+  compileFormat,
+  ISTIO_TEXT_FORMAT,
+  type LogFormat,
+  type LogLabels,
+} from "./access-format.ts";
+import { otlpEndpoint } from "./otlp-provider.ts";
+
+export const STDOUT_PATH = "/dev/stdout";
+/** In the order of their numbers (RFC 5424 6.2.1), from `local0` on. */
+const LOCAL_FACILITIES = [
+  "local0",
+  "local1",
+  "local2",
+  "local3",
+  "local4",
+  "local5",
+  "local6",
+  "local7",
+] as const;
+export const facilityNumber = (name: string): number =>
+  ({ user: 1, daemon: 3 })[name] ?? 16 + Number(name.slice("local".length));
+
+/** Leaves half of a line's bound for values. */
+const FORMAT_BYTES_MAX = 2_048;
+const LABELS_DEPTH_MAX = 4;
+
+/** The file's name in the agent's log directory. Undefined: the path leads elsewhere. A rotated file's name is never valid. */
+export const logFileName = (path: string): string | undefined =>
+  /^[A-Za-z0-9][\w.-]{0,99}\.log$/.exec(
+    path.startsWith(`${LOG_DIR}/`) ? path.slice(LOG_DIR.length + 1) : path,
+  )?.[0];
+
+const PATH_REASON = `must be ${STDOUT_PATH} or ${LOG_DIR}/NAME.log: agents write to no other directory, so that a resource cannot overwrite a host's files`;
+const PATH_PROSE = `\`${STDOUT_PATH}\`, or \`${LOG_DIR}/NAME.log\`. An agent's \`--log-dir\` replaces that directory, and \`NAME.log\` alone means the same.`;
+const isLogPath = (path: string): boolean =>
+  path === STDOUT_PATH || logFileName(path) !== undefined;
+
+const areLabels = (value: unknown, depth = 1): value is LogLabels =>
+  typeof value === "object" &&
+  value !== null &&
+  !Array.isArray(value) &&
+  depth <= LABELS_DEPTH_MAX &&
+  Object.values(value).every((one) => typeof one !== "object" || areLabels(one, depth + 1));
+
+const LABELS_REASON = `must be a JSON object of formats, without lists or null, and at most ${LABELS_DEPTH_MAX} levels deep`;
+
+/** The error reads after the name of the field. */
+function checkedFormat(text: string | undefined, labels?: unknown): Result<LogFormat, string> {
+  if (labels !== undefined && !areLabels(labels)) return err(LABELS_REASON);
+  const format = { text, labels };
+  const bytes = new TextEncoder().encode(JSON.stringify(text ?? labels ?? "")).length;
+  if (bytes > FORMAT_BYTES_MAX) return err(`must be at most ${FORMAT_BYTES_MAX} bytes long`);
+  const compiled = compileFormat(format, "");
+  return compiled.ok ? ok(format) : compiled;
+}
+
+/** The format of `accessLogFile` and of the provider `envoy`. */
+export function meshFormat(spec: {
+  readonly accessLogFormat?: string | undefined;
+  readonly accessLogEncoding?: string | undefined;
+}): Result<LogFormat, string> {
+  if (spec.accessLogEncoding !== "JSON")
+    return checkedFormat(spec.accessLogFormat || ISTIO_TEXT_FORMAT);
+  try {
+    return checkedFormat(undefined, JSON.parse(spec.accessLogFormat || "{}"));
+  } catch {
+    return err(`${LABELS_REASON}, because accessLogEncoding is JSON`);
+  }
+}
+
+export const meshLogFields = {
+  accessLogFile: z
+    .string()
+    .refine((path) => path === "" || isLogPath(path), { error: PATH_REASON })
+    .optional()
+    .describe(
+      `Logs all calls of all workloads, unless a Telemetry or \`defaultProviders\` names providers. ${PATH_PROSE} Default: no log.`,
+    ),
+  accessLogFormat: z
+    .string()
+    .optional()
+    .describe(
+      "For `accessLogFile` and the provider `envoy`: a line with [operators](logs.md#formats), or with encoding JSON an object of such texts. Default: Istio's.",
+    ),
+  accessLogEncoding: z.enum(["TEXT", "JSON"]).optional().describe("Default TEXT."),
+};
+
+const formatCheck = (read: (value: unknown) => Result<LogFormat, string>) =>
+  across((value: unknown, report: Report) => {
+    const format = read(value);
+    if (!format.ok) report(format.error);
+  });
+
+const formatFields = {
+  text: z
+    .string()
+    .min(1)
+    .check(formatCheck((text) => checkedFormat(String(text))))
+    .optional()
+    .describe("One line with [Envoy's operators](logs.md#formats). Default: Istio's format."),
+  labels: z
+    .record(z.string(), z.unknown())
+    .check(formatCheck((labels) => checkedFormat(undefined, labels)))
+    .optional()
+    .describe("Formats by key, for JSON lines or attributes of OTLP. `{}`: the default fields."),
+  omitEmptyValues: z
+    .boolean()
+    .optional()
+    .describe("An operator without a value leaves no `-` in text and no `null` in JSON."),
+};
+
+const lineFormat = fields(formatFields, { named: "LogFormat" })
+  .check(
+    across(({ text, labels }, report) => {
+      if (text !== undefined && labels !== undefined)
+        report("cannot stand beside `text`: remove one of them", "labels");
+    }),
+  )
+  .optional()
+  .describe("Default: Istio's text format.");
+
+export type LogFormatSpec = z.infer<typeof lineFormat>;
+
+const SYSLOG_ADDRESS =
+  /^(?:\/dev\/log|(?:udp|tcp):\/\/(?:[A-Za-z0-9.-]{1,253}|\[[0-9A-Fa-f:.]+\])(?::[1-9][0-9]{0,4})?)$/;
+export const isSyslogAddress = (text: string): boolean =>
+  SYSLOG_ADDRESS.test(text) && (text.startsWith("/") || URL.canParse(text));
+
+export const logProviders = {
+  envoyFileAccessLog: fields({
+    path: z
+      .string()
+      .refine(isLogPath, { error: PATH_REASON })
+      .optional()
+      .describe(`${PATH_PROSE} Default \`${STDOUT_PATH}\`.`),
+    logFormat: lineFormat,
+    omitEmptyValues: formatFields.omitEmptyValues,
+    rotation: fields({
+      maxMegabytes: z
+        .int()
+        .min(0)
+        .max(10_240)
+        .optional()
+        .describe(
+          "Size in MiB at which the file is rotated. 0: never, as for logrotate. Default 50.",
+        ),
+      maxFiles: z
+        .int()
+        .min(1)
+        .max(100)
+        .optional()
+        .describe("Rotated files that are kept. Default 3."),
+    })
+      .optional()
+      .describe("Not in Istio. Bounds the disk space of a file."),
+  })
+    .check(
+      across(({ path = STDOUT_PATH, rotation }, report) => {
+        if (path === STDOUT_PATH && rotation !== undefined)
+          report("needs a file: set `path`", "rotation");
+      }),
+    )
+    .optional()
+    .describe("An access log on standard output or in a file."),
+  syslog: fields({
+    address: z
+      .string()
+      .refine(isSyslogAddress, {
+        error:
+          "must be /dev/log, udp://HOST:PORT or tcp://HOST:PORT; for TLS let a local syslog daemon forward",
+      })
+      .optional()
+      .describe(
+        "`/dev/log`, the default, `udp://HOST:PORT` or `tcp://HOST:PORT`. Agents dial it directly, past the mesh and without TLS.",
+      ),
+    facility: z
+      .enum(["user", "daemon", ...LOCAL_FACILITIES])
+      .optional()
+      .describe("Default `local0`."),
+    logFormat: lineFormat,
+  })
+    .optional()
+    .describe("Not in Istio. An access log to a syslog daemon."),
+  envoyOtelAls: fields({
+    ...otlpEndpoint,
+    logName: z
+      .string()
+      .min(1)
+      .max(256)
+      .optional()
+      .describe("The resource attribute `log_name`. Default `otel_envoy_accesslog`."),
+    logFormat: fields(formatFields)
+      .optional()
+      .describe("`text` is the body of each record, and `labels` are its attributes."),
+  })
+    .check(
+      across(({ grpc, http }, report) => {
+        if (grpc !== undefined && http !== undefined)
+          report("cannot stand beside `grpc`: remove one of them", "http");
+      }),
+    )
+    .optional()
+    .describe("An access log to a collector that receives OTLP."),
+};

@@ -1,0 +1,95 @@
+// `extensionProviders[].opentelemetry` of the MeshConfig: a collector that receives OTLP.
+// https://istio.io/latest/docs/reference/config/istio.mesh.v1alpha1/#MeshConfig-ExtensionProvider-OpenTelemetryTracingProvider
+import * as z from "zod";
+import { across, duration, fields, filledList, list } from "../schema/schema-parts.ts";
+import { HIDDEN_REASON, HIDDEN_VALUE } from "./provider-headers.ts";
+import { providerService } from "./provider-service.ts";
+
+/** The exporter writes these itself. */
+const RESERVED =
+  /^(?:host|connection|te|trailer|upgrade|expect|traceparent|transfer-encoding|content-(?:length|type|encoding)|grpc-(?:timeout|encoding))$/i;
+
+export const headerName = z
+  .string()
+  .regex(/^[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,256}$/, { error: "must be the name of a header" });
+
+const headers = list(
+  fields(
+    {
+      name: headerName
+        .refine((name) => !RESERVED.test(name), { error: "is set by the agent: remove it" })
+        .describe("Name of the header."),
+      value: z
+        .string()
+        .regex(/^[\x20-\x7e]{0,2048}$/, { error: "must be at most 2048 of printable ASCII" })
+        .refine((value) => value !== HIDDEN_VALUE, { error: HIDDEN_REASON })
+        .describe(
+          "Its value. Admins, all agents and writers of the collector's namespace can read it.",
+        ),
+    },
+    { notYet: { envName: "write `value`, or let a collector of yours add the secret" } },
+  ),
+)
+  .max(16)
+  .optional()
+  .describe("Headers of each export request.");
+
+const timeout = duration.optional().describe("Time limit of one export request. Default 10s.");
+
+/** Fields of every provider that exports by OTLP. */
+export const otlpEndpoint = {
+  ...providerService("collector"),
+  grpc: fields({ timeout, initialMetadata: headers })
+    .optional()
+    .describe("Export by gRPC, the default. The port must be of protocol GRPC or HTTP2."),
+  http: fields({
+    path: z
+      .string()
+      .regex(/^\/[\x21-\x22\x24-\x7e]{0,1024}$/, { error: "must begin with / and hold no blanks" })
+      .optional()
+      .describe("Default: OTLP's path of the signal, such as `/v1/traces`."),
+    timeout,
+    headers,
+    encoding: z
+      .enum(["PROTOBUF", "JSON"])
+      .optional()
+      .describe("Not in Istio. JSON costs several times the CPU. Default PROTOBUF."),
+  })
+    .optional()
+    .describe("Export by HTTP. The port must be of protocol HTTP or HTTP2."),
+};
+
+export const openTelemetryProvider = fields(
+  {
+    ...otlpEndpoint,
+    maxTagLength: z
+      .int()
+      .min(1)
+      .max(4096)
+      .optional()
+      .describe("Bytes of a path or a header value that a span keeps. Default 256."),
+    propagation: filledList(z.enum(["W3C", "B3", "B3_SINGLE"]))
+      .optional()
+      .describe(
+        "Not in Istio. Formats of trace headers that the next hop always gets. Agents read all three, and update those that a request has. Default: W3C.",
+      ),
+    resourceDetectors: fields(
+      {
+        environment: fields({})
+          .optional()
+          .describe("Adds `OTEL_RESOURCE_ATTRIBUTES` of the agent's environment."),
+      },
+      { notYet: { dynatrace: "" } },
+    )
+      .optional()
+      .describe("Further attributes of the resource of spans."),
+  },
+  { notYet: { dynatraceSampler: "", serviceAttributeEnrichment: "" } },
+).check(
+  across(({ grpc, http }, report) => {
+    if (grpc !== undefined && http !== undefined)
+      report("cannot stand beside `grpc`: remove one of them", "http");
+  }),
+);
+
+export type OtlpEndpointSpec = z.infer<z.ZodObject<typeof otlpEndpoint>>;

@@ -1,0 +1,24 @@
+// The `service` and `port` of an entry of `extensionProviders`.
+import * as z from "zod";
+import { isPortText } from "../schema/policy-values.ts";
+import { across, port, wildcardHost } from "../schema/schema-parts.ts";
+
+/** `owner`: "authority" or "collector", for the reference. */
+export const providerService = (owner: string) => ({
+  service: z
+    .string()
+    .check(across(serviceName))
+    .describe(
+      `The ${owner}'s service: \`NAME.NAMESPACE.mesh\`, \`.svc.cluster.local\` too, or the host of a ServiceEntry; \`NAMESPACE/HOST\` for a short name.`,
+    ),
+  port: z
+    .union([port, z.string().refine(isPortText)], { error: "must be a port from 1 to 65535" })
+    .describe("Port of that service, as a number or, as Istio's examples have it, as text."),
+});
+
+function serviceName(text: string, report: (reason: string) => void): void {
+  const [host = "", namespace, more] = text.split("/").reverse();
+  const isHost = wildcardHost.safeParse(host).success && !host.startsWith("*");
+  if (!isHost || namespace === "" || more !== undefined)
+    report("must be a host name such as `opa.default.mesh`, or NAMESPACE/HOST");
+}

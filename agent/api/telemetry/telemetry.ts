@@ -1,0 +1,161 @@
+// telemetry.istio.io Telemetry: what agents report about the traffic of workloads, and to which provider.
+// https://istio.io/latest/docs/reference/config/telemetry/
+
+import * as z from "zod";
+import { across, fields, labels, list, nonEmpty, percentValue } from "../schema/schema-parts.ts";
+import { compileCallFilter } from "./call-filter.ts";
+import { headerName } from "./otlp-provider.ts";
+import { metricsEntry } from "./telemetry-metrics.ts";
+
+const TAGS_MAX = 32;
+const CREDENTIALS = ["authorization", "proxy-authorization", "cookie"];
+
+const providerRefs = list(
+  fields({ name: nonEmpty.describe("As `extensionProviders` of the MeshConfig has it.") }),
+);
+
+const workloadMode = z
+  .enum(["CLIENT_AND_SERVER", "CLIENT", "SERVER"])
+  .optional()
+  .describe(
+    "CLIENT: calls that the workload makes, and all requests of a gateway. SERVER: calls that it receives. Default: both.",
+  );
+
+const tagValue = z.string().max(1024);
+const defaultValue = tagValue.optional().describe("Used where it is absent. Default: no tag.");
+
+const customTag = fields(
+  {
+    literal: fields({ value: tagValue.describe("The tag's value.") })
+      .optional()
+      .describe("A fixed text."),
+    header: fields({
+      name: headerName
+        .refine((name) => !CREDENTIALS.includes(name.toLowerCase()), {
+          error: "holds credentials, which must not reach a span: name another header",
+        })
+        .describe("Name of the header."),
+      defaultValue,
+    })
+      .optional()
+      .describe("The first value of a request header."),
+    environment: fields({ name: nonEmpty.describe("Name of the variable."), defaultValue })
+      .optional()
+      .describe("A variable of the agent's environment, not of the app's. Needs the role `admin`."),
+  },
+  { notYet: { formatter: "write `header` or `literal`" } },
+).check(
+  across((tag, report) => {
+    if (Object.keys(tag).length !== 1)
+      report("must have exactly one of literal, header and environment");
+  }),
+);
+
+const customTags = z.record(z.string(), customTag).check(
+  across((tags, report) => {
+    const names = Object.keys(tags);
+    if (names.length > TAGS_MAX) report(`must hold at most ${TAGS_MAX} tags`);
+    for (const name of names)
+      if (!/^[\x21-\x7e]{1,128}$/.test(name))
+        report("must be a name of at most 128 printable ASCII characters", name);
+      else if (name.startsWith("ironmesh."))
+        report("begins with `ironmesh.`, which is reserved: choose another name", name);
+  }),
+);
+
+const tracing = fields(
+  {
+    match: fields({ mode: workloadMode }).optional().describe("The requests that it applies to."),
+    providers: providerRefs
+      .max(1, { error: "must name one provider: let its collector forward to the others" })
+      .optional()
+      .describe(
+        "An `opentelemetry` provider. Default: inherited, at last from `defaultProviders.tracing`. Without a provider nothing is traced.",
+      ),
+    randomSamplingPercentage: percentValue
+      .optional()
+      .describe(
+        "Share of the requests that start a trace, of those for which no earlier hop decided. 0: the agent only continues traces. Default 1.",
+      ),
+    outsideTracesPerSecond: z
+      .int()
+      .min(0)
+      .max(1_000_000)
+      .optional()
+      .describe(
+        "Not in Istio. Sampled traces a second that each data thread continues for callers without a mesh identity. Further requests lose their trace headers, and are sampled by the percentage. Default: 100 at a gateway, otherwise no limit.",
+      ),
+    disableSpanReporting: z
+      .boolean()
+      .optional()
+      .describe("True: no spans, and trace headers pass unchanged."),
+    customTags: customTags
+      .optional()
+      .describe("Further attributes of each span, by name. They replace all inherited ones."),
+    enableIstioTags: z
+      .boolean()
+      .optional()
+      .describe("Adds `istio.canonical_service` and the like to each span. Default true."),
+  },
+  {
+    notYet: {
+      useRequestIdForTraceSampling: "remove it; sampling never depends on x-request-id",
+      disableContextPropagation: "remove the trace headers by `headers` of a VirtualService",
+    },
+  },
+);
+
+const accessLogging = fields({
+  match: fields({ mode: workloadMode }).optional().describe("The calls that it applies to."),
+  providers: providerRefs
+    .max(8)
+    .optional()
+    .describe(
+      "Providers of access logs, or `envoy` for standard output. They replace all inherited ones. Default: the inherited ones, at last from the MeshConfig.",
+    ),
+  disabled: z.boolean().optional().describe("True: these providers log nothing."),
+  filter: fields({
+    expression: z
+      .string()
+      .max(1024)
+      .check(
+        across((expression, report) => {
+          const filter = compileCallFilter(expression);
+          if (!filter.ok) report(filter.error);
+        }),
+      )
+      .describe("In [a subset of CEL](logs.md#filters), such as `response.code >= 500`."),
+  })
+    .optional()
+    .describe("Logs only the calls that match. Default: all."),
+});
+
+const BY_SELECTOR = "write the labels of the Workload as selector";
+
+export const telemetrySpec = fields(
+  {
+    selector: fields({
+      matchLabels: labels.optional().describe("All of these labels must be the workload's."),
+    })
+      .optional()
+      .describe("Workloads of this namespace that it applies to. Default: all."),
+    metrics: list(metricsEntry(providerRefs.max(4), workloadMode))
+      .max(16)
+      .optional()
+      .describe("Where traffic metrics go, and which of them. See docs/metrics.md."),
+    tracing: list(tracing)
+      .max(16)
+      .optional()
+      .describe(
+        "Spans of HTTP and gRPC requests. A later entry overrides the fields that it sets.",
+      ),
+    accessLogging: list(accessLogging)
+      .max(8)
+      .optional()
+      .describe("Access logs. Of several entries for one provider, the last one holds."),
+  },
+  { notYet: { targetRef: BY_SELECTOR, targetRefs: BY_SELECTOR } },
+);
+export type TelemetrySpec = z.infer<typeof telemetrySpec>;
+export type TracingSpec = z.infer<typeof tracing>;
+export type WorkloadMode = z.infer<typeof workloadMode>;

@@ -1,0 +1,111 @@
+// A request, connection or flow at its end, as the access log and `meshctl tap` read it, and the bound of the line that it becomes.
+import { inertJson } from "../log.ts";
+
+/** In the field names of Istio's JSON access log. */
+export interface AccessRecord {
+  readonly [field: string]: string | number | undefined;
+}
+
+interface CallEnd {
+  readonly workload: string;
+  readonly namespace: string;
+  /** SPIFFE ID, or "unknown". */
+  readonly principal: string;
+}
+
+/** It may be a view of reused memory: read it at once, and do not keep it. */
+export interface LoggedCall {
+  readonly traffic: {
+    readonly reporter: "source" | "destination";
+    readonly source: CallEnd;
+    readonly destination: CallEnd;
+    readonly service: { readonly host: string };
+    readonly security: string;
+  };
+  /** Undefined: no HTTP, or the client got no response. */
+  readonly status: number | undefined;
+  /** Envoy's response flags; "-": none. */
+  readonly flags: string;
+  readonly durationMs: number;
+  /** An error status, a flag, a refusal or a failed gRPC call. */
+  readonly isFailed: boolean;
+  /** Built on first use, which costs more than all other fields. */
+  readonly record: AccessRecord;
+  /** From the start until the head of the upstream's response. */
+  readonly responseMs?: number | undefined;
+  readonly grpcStatus?: string | undefined;
+  readonly attempts?: number | undefined;
+  /** As received. `name` is in lower case. */
+  header(of: "request" | "response", name: string): string | undefined;
+}
+
+export const directionOf = ({ traffic }: LoggedCall): "inbound" | "outbound" =>
+  traffic.reporter === "destination" ? "inbound" : "outbound";
+
+const workloadNames = new WeakMap<LoggedCall["traffic"], string>();
+
+/** `NAMESPACE/NAME` of the workload on this host. `unknown/unknown`: a program of no workload. */
+export function ownWorkloadOf({ traffic }: LoggedCall): string {
+  const known = workloadNames.get(traffic);
+  if (known !== undefined) return known;
+  const own = traffic.reporter === "destination" ? traffic.destination : traffic.source;
+  const name = `${own.namespace}/${own.workload}`;
+  workloadNames.set(traffic, name);
+  return name;
+}
+
+/** The SPIFFE ID of the called workload. Undefined: it is not in the mesh, or no endpoint was chosen. */
+export const calledIdentityOf = ({ traffic }: LoggedCall): string | undefined =>
+  traffic.destination.principal === "unknown" ? undefined : traffic.destination.principal;
+
+/** A call that has only its record: a connection, a flow, or a request whose headers are gone. */
+export const recordedCall = (
+  traffic: LoggedCall["traffic"],
+  isFailed: boolean,
+  record: AccessRecord,
+): LoggedCall => ({
+  ...{ traffic, isFailed, record },
+  status: Number(record["response_code"]) || undefined,
+  flags: String(record["response_flags"]),
+  durationMs: Number(record["duration"]),
+  header: () => undefined,
+});
+
+/** A pipe takes such a line in one piece (PIPE_BUF), and neither journald nor rsyslog splits it. A caller could start a forged line at a split. */
+export const LINE_BYTES_MAX = 4_000;
+const VALUE_CHARS_MAX = 2_048;
+
+export const cut = (value: string, charsMax: number): string =>
+  value.length > charsMax ? `${value.slice(0, charsMax)}...` : value;
+
+/** Shortens the longest values until the line fits, so JSON stays valid and status and identities survive. */
+export function boundedLine(render: (valueCharsMax: number) => string): string {
+  for (let charsMax = VALUE_CHARS_MAX; ; charsMax >>= 1) {
+    const line = render(charsMax);
+    const isShort = line.length * 3 <= LINE_BYTES_MAX || Buffer.byteLength(line) <= LINE_BYTES_MAX;
+    if (isShort || charsMax === 0) return line;
+  }
+}
+
+/** One JSON object, without a line feed. */
+export function jsonLine(record: AccessRecord): string {
+  const whole = inertJson(JSON.stringify(record));
+  if (whole.length * 3 <= LINE_BYTES_MAX) return whole;
+  return boundedLine((charsMax) =>
+    inertJson(
+      JSON.stringify(record, (_, value) =>
+        typeof value === "string" ? cut(value, charsMax) : value,
+      ),
+    ),
+  );
+}
+
+/** The default JSON line: the record, and the workload and direction that it belongs to. */
+export const callLine = (call: LoggedCall): string =>
+  jsonLine({
+    ...call.record,
+    upstream_peer_identity: calledIdentityOf(call),
+    direction: directionOf(call),
+    workload: ownWorkloadOf(call),
+    service: call.traffic.service.host,
+  });

@@ -1,0 +1,89 @@
+// Reads what `nft list table` and `nft list ruleset` print as text.
+// Never ask for these as JSON. nft 1.0.6 (Debian 12) prints garbage for the flags of a table that has one flag, such as `owner`.
+// At times it then stops in the middle of the listing and reports success.
+import { err, ok, type Result } from "../result.ts";
+
+/** What makes a chain a base chain. */
+export interface ChainBase {
+  readonly type: string;
+  readonly hook: string;
+  /** NaN for a name such as `filter - 10`, which nft prints unless it runs with `-y` or `-n`. */
+  readonly priority: number;
+  readonly policy: string;
+}
+export interface ListedChain {
+  readonly name: string;
+  readonly base?: ChainBase;
+  /** One text for each rule, in order. */
+  readonly rules: readonly string[];
+}
+export interface ListedElement {
+  /** The parts of the key, without quotes: `["10.0.0.1", "tcp", "80"]`. */
+  readonly key: readonly string[];
+  /** 0 without a counter. */
+  readonly packets: number;
+}
+export interface ListedTable {
+  /** `inet ironmesh` */
+  readonly name: string;
+  /** No packet enters its chains. */
+  readonly isDormant: boolean;
+  readonly chains: readonly ListedChain[];
+  readonly sets: ReadonlyMap<string, readonly ListedElement[]>;
+}
+
+const TABLE = /^table (\S+ .+?) \{(?: #.*)?$([\s\S]*?)^\}$/gm;
+const DORMANT = /^\tflags .*\bdormant\b/m;
+const CHAIN_OR_SET = /^\t(chain|set) (.+?) \{$([\s\S]*?)^\t\}$/gm;
+/** A statement begins two tabs deep. The lines of an anonymous chain are deeper, and its `}` is not. */
+const STATEMENT_START = /\n\t\t(?![\t}])/;
+const BASE = /^type (\S+) hook (\S+) .*?priority ([^;]+);(?: policy (\w+);)?/;
+const ELEMENT = /(?:"[^"]*"|[^,"])+/g;
+const WORD = /"[^"]*"|\S+/g;
+
+/** Fails if the text ends inside a table. */
+export function parseListing(text: string): Result<readonly ListedTable[], string> {
+  const tables = [...text.matchAll(TABLE)];
+  if (tables.length !== (text.match(/^table /gm)?.length ?? 0))
+    return err(`nft's listing is cut off after ${text.length} characters`);
+  return ok(tables.map(([, name = "", body = ""]) => parseTable(name, body)));
+}
+
+function parseTable(name: string, text: string): ListedTable {
+  const chains: ListedChain[] = [];
+  const sets = new Map<string, readonly ListedElement[]>();
+  for (const [, kind, title = "", body = ""] of text.matchAll(CHAIN_OR_SET)) {
+    const statements = body
+      .split(STATEMENT_START)
+      .map((statement) => statement.trim())
+      .filter((statement) => statement !== "");
+    if (kind === "chain") chains.push(parseChain(title, statements));
+    else sets.set(title, parseElements(statements));
+  }
+  return { name, isDormant: DORMANT.test(text), chains, sets };
+}
+
+function parseChain(name: string, statements: readonly string[]): ListedChain {
+  // A rule has a statement before its comment, so a comment alone is the chain's.
+  const rules = statements.filter((one) => !one.startsWith('comment "'));
+  const base = baseIn(rules[0] ?? "");
+  return base === undefined ? { name, rules } : { name, base, rules: rules.slice(1) };
+}
+
+/** Undefined: `statement` is not like `type filter hook input priority 0; policy accept;`. */
+export function baseIn(statement: string): ChainBase | undefined {
+  const [, type, hook = "", priority, policy = "accept"] = BASE.exec(statement) ?? [];
+  return type === undefined ? undefined : { type, hook, priority: Number(priority), policy };
+}
+
+function parseElements(statements: readonly string[]): readonly ListedElement[] {
+  const text = statements.find((one) => one.startsWith("elements = {")) ?? "";
+  const list = text.slice(text.indexOf("{") + 1, text.lastIndexOf("}")).trim();
+  return (list.match(ELEMENT) ?? []).map((element) => {
+    const words = element.match(WORD) ?? [];
+    const key: string[] = [];
+    for (let at = 0; at === 0 || words[at - 1] === "."; at += 2)
+      key.push((words[at] ?? "").replaceAll('"', ""));
+    return { key, packets: Number(/ counter packets (\d+)/.exec(element)?.[1] ?? 0) };
+  });
+}

@@ -1,0 +1,166 @@
+// Everything that the main thread writes: the agent's own log, and the data threads' access lines. No write blocks this thread.
+
+import type { Trouble } from "../../api/session/admin.ts";
+import type { Clock, Timer, Timers } from "../../base/clock.ts";
+import { Budgets } from "../../base/keyed-rate-limiter.ts";
+import { LineLog, type LineWriter, type LogFields, type LogLevel } from "../../base/log.ts";
+import { LineQueue } from "../../observe/logs/line-queue.ts";
+import type { TableView } from "../../observe/metrics/prometheus.ts";
+import { GrownTable } from "../../observe/metrics/series-growth.ts";
+import { standardStream } from "../../os/files/standard-stream.ts";
+import type { LogDestination } from "../../policy/telemetry.ts";
+
+export interface AgentLogsConfig {
+  readonly logLevel: LogLevel;
+  readonly logDir: string;
+}
+
+export interface AgentLogsDeps {
+  readonly clock: Clock;
+  readonly timers: Timers;
+  onLevel(): void;
+}
+
+/** Of each destination. */
+const QUEUE_CHARS_MAX = 4_194_304;
+const GATHER_MS = 100;
+/** A destination is closed after one to two of these without a line. */
+const IDLE_MS = 300_000;
+const FLUSH_WITHIN_MS = 1_000;
+/** Of one destination. A dead UDP port, or a reader that is a little too slow, fails and recovers every second. */
+const WARNINGS = { burst: 6, regainMs: 30_000 };
+const STDOUT: LogDestination = { is: "stdout" };
+
+interface Sink {
+  readonly name: string;
+  readonly queue: LineQueue;
+  isUsed: boolean;
+}
+
+export class AgentLogs {
+  readonly log: LineLog;
+  readonly #config: AgentLogsConfig;
+  readonly #deps: AgentLogsDeps;
+  readonly #own: LineQueue;
+  /** By the JSON of their destination. */
+  readonly #sinks = new Map<string, Sink>();
+  #dropped: GrownTable | undefined;
+  #levelEnd: Timer | undefined;
+
+  constructor(config: AgentLogsConfig, deps: AgentLogsDeps) {
+    this.#config = config;
+    this.#deps = deps;
+    this.#own = this.#queue("stderr", standardStream(2), 0);
+    this.log = new LineLog(config.logLevel, {
+      write: (line) => this.#own.add(line),
+      wallMs: () => deps.clock.wallMs(),
+    });
+  }
+
+  /** The level of the options returns after `forMs`. */
+  setLevel(level: LogLevel, forMs: number): void {
+    const use = (one: LogLevel): void => {
+      this.log.level = one;
+      this.#deps.onLevel();
+    };
+    this.#levelEnd?.cancel();
+    this.#levelEnd = this.#deps.timers.after(forMs, () => use(this.#config.logLevel));
+    use(level);
+    this.log.info("log level changed", { to: level, seconds: forMs / 1_000 });
+  }
+
+  /** `dropped`: lines that a data thread had no room for. */
+  writeAccess(lines: string, dropped: number, to = STDOUT): void {
+    const key = JSON.stringify(to);
+    const sink = this.#sinks.get(key) ?? this.#open(key, to);
+    sink.isUsed = true;
+    sink.queue.add(lines);
+    this.#count(sink.name, dropped);
+  }
+
+  get series(): readonly TableView[] {
+    return this.#dropped === undefined ? [] : [this.#dropped];
+  }
+
+  get troubles(): Trouble[] {
+    return [...this.#sinks.values()]
+      .filter(({ queue }) => queue.failure !== undefined)
+      .map(({ name, queue }) => ({
+        found: `cannot write the access log to ${name}: ${queue.failure}`,
+        next: "check that destination; traffic is not affected, and `ironmesh_log_lines_dropped_total` counts the lost lines",
+      }));
+  }
+
+  /** Call before the process exits. */
+  async flush(): Promise<void> {
+    const queues = [...[...this.#sinks.values()].map(({ queue }) => queue), this.#own];
+    const { promise, resolve } = Promise.withResolvers<void>();
+    const late = this.#deps.timers.after(FLUSH_WITHIN_MS, resolve);
+    await Promise.race([Promise.all(queues.map((queue) => queue.flush())), promise]);
+    late.cancel();
+  }
+
+  #open(key: string, to: LogDestination): Sink {
+    const { logDir } = this.#config;
+    const name =
+      to.is === "file" ? `${logDir}/${to.name}` : to.is === "syslog" ? to.address : to.is;
+    const queue = this.#queue(name, writerOf(to, name), to.is === "stdout" ? 0 : GATHER_MS);
+    const sink = { name, queue, isUsed: true };
+    const look = (): void => {
+      if (sink.isUsed) this.#deps.timers.after(IDLE_MS, look);
+      else if (this.#sinks.delete(key)) queue.close();
+      sink.isUsed = false;
+    };
+    this.#sinks.set(key, sink);
+    if (to.is !== "stdout") look();
+    return sink;
+  }
+
+  #queue(output: string, writer: LineWriter, gatherMs: number): LineQueue {
+    const budget = new Budgets(WARNINGS, this.#deps.clock);
+    const warn = (message: string, fields: LogFields): void => {
+      if (budget.take(output) === 0) this.log.warn(message, { output, ...fields });
+    };
+    return new LineQueue(
+      { charsMax: QUEUE_CHARS_MAX, gatherMs },
+      {
+        writer,
+        timers: this.#deps.timers,
+        onDropped: (lines) => this.#count(output, lines),
+        onFailing: (reason) => warn("cannot write a log", { reason }),
+        onRecovered: (lost) => warn("writing a log again", { lost }),
+      },
+    );
+  }
+
+  #count(output: string, lines: number): void {
+    if (lines === 0) return;
+    this.#dropped ??= new GrownTable();
+    const name = "ironmesh_log_lines_dropped_total";
+    this.#dropped.add({
+      name,
+      type: "counter",
+      labels: { output },
+      buckets: undefined,
+      cells: [lines],
+    });
+  }
+}
+
+/** The code for files and for syslog is loaded for the first line. */
+function writerOf(to: LogDestination, name: string): LineWriter {
+  if (to.is === "stdout") return standardStream(1);
+  let writer: LineWriter | undefined;
+  const load = async (): Promise<void> => {
+    writer =
+      to.is === "file"
+        ? (await import("../../os/files/log-file.ts")).logFile({ ...to, path: name })
+        : (await import("../../os/files/syslog.ts")).syslogWriter(to.address, to.facility);
+    await writer.open?.();
+  };
+  return {
+    open: () => (writer === undefined ? load() : writer.open?.()),
+    write: (lines) => writer?.write(lines),
+    close: () => writer?.close?.(),
+  };
+}

@@ -1,0 +1,158 @@
+// Where the agent is looked at: the metrics port and the admin socket, opened at a start or taken over from a predecessor.
+import { rmSync } from "node:fs";
+import type { Timer, Timers } from "../../base/clock.ts";
+import type { Log } from "../../base/log.ts";
+import { err } from "../../base/result.ts";
+import { setGroupOfFile } from "../../os/files/file-group.ts";
+import { gidOf } from "../../os/host/host-facts.ts";
+import { isListenerOf } from "../../os/host/listeners-of.ts";
+import { CannotListen } from "../../os/loop/listen-error.ts";
+import type { KeptDescriptor } from "../../os/process/sd-notify.ts";
+import { closeListener, listenLocally, listenOn } from "../../os/tcp/listening-socket.ts";
+import type { Answerer, LocalServer } from "../../os/tcp/local-http.ts";
+import type { BuildSwitch } from "../upgrade/build-switch.ts";
+import type { ExplainDesk } from "./explain.ts";
+import type { MetricsExport } from "./metrics-export.ts";
+import {
+  type AdminSource,
+  answerAdmin,
+  answerMetrics,
+  decisionAnswer,
+  decisionIn,
+  isRollback,
+  isUpgrade,
+  upgradeAnswer,
+} from "./routes.ts";
+
+export interface WindowsConfig {
+  readonly adminSocket: string;
+  /** Group that may use the admin socket; undefined: the agent's own. */
+  readonly adminGroup: string | undefined;
+  readonly metricsAddress: string;
+  readonly metricsPort: number;
+}
+
+const RETRY_MS = 5_000;
+
+type Name = "metrics" | "admin";
+const NAMES: readonly string[] = ["metrics", "admin"] satisfies readonly Name[];
+export const isWindow = ({ name }: KeptDescriptor): boolean => NAMES.includes(name);
+
+export class Windows {
+  readonly #config: WindowsConfig;
+  readonly #source: AdminSource;
+  readonly #builds: BuildSwitch;
+  readonly #desk: ExplainDesk;
+  readonly #deps: {
+    readonly log: Log;
+    readonly timers: Timers;
+    readonly metrics: Pick<MetricsExport, "tls">;
+  };
+  #retry: Timer | undefined;
+  /** Listening sockets; who asks before they are answered waits. */
+  readonly #listening = new Map<Name, number>();
+  readonly #servers = new Map<Name, LocalServer>();
+
+  constructor(
+    config: WindowsConfig,
+    deps: {
+      readonly source: AdminSource;
+      readonly builds: BuildSwitch;
+      readonly desk: ExplainDesk;
+      readonly metrics: Pick<MetricsExport, "tls">;
+      readonly log: Log;
+      readonly timers: Timers;
+    },
+  ) {
+    this.#deps = deps;
+    this.#config = config;
+    this.#source = deps.source;
+    this.#builds = deps.builds;
+    this.#desk = deps.desk;
+  }
+
+  /** The port before the socket: a second agent ends here, before it takes connections of the first (agents of one user may share the
+   *  data threads' ports) or its socket. `handed`: a predecessor's, used where they are there. */
+  open(handed: readonly KeptDescriptor[] = []): void {
+    const { adminGroup, adminSocket } = this.#config;
+    const fdOf = (name: Name) => handed.find((socket) => socket.name === name)?.fd;
+    const metrics = fdOf("metrics");
+    if (metrics === undefined) this.#listenForMetrics();
+    else this.#listening.set("metrics", metrics);
+    const admin = fdOf("admin");
+    this.#listening.set("admin", admin ?? listenLocally(adminSocket));
+    if (adminGroup !== undefined || admin !== undefined) this.#admitGroup();
+  }
+
+  /** A predecessor's socket may still admit the group of its options. A missing group costs operators the socket, never the host its traffic. */
+  #admitGroup(): void {
+    const { adminGroup, adminSocket } = this.#config;
+    const id = adminGroup === undefined ? process.getgid?.() : gidOf(adminGroup);
+    const set = id === undefined ? err("not in /etc/group") : setGroupOfFile(adminSocket, id);
+    if (set.ok) return;
+    const facts = { group: adminGroup, reason: set.error };
+    this.#deps.log.error("cannot set the group of the admin socket", facts);
+  }
+
+  /** Another user who has the port costs the host its metrics, never its traffic. */
+  #listenForMetrics(tries = 0): void {
+    const { metricsAddress, metricsPort } = this.#config;
+    try {
+      this.#listening.set("metrics", listenOn(metricsAddress, metricsPort));
+      if (tries > 0) void this.answer();
+    } catch (error) {
+      if (tries === 0) {
+        const isTaken = error instanceof CannotListen && error.code === "EADDRINUSE";
+        if (!isTaken || isListenerOf(process.getuid?.() ?? 0, metricsPort)) throw error;
+        this.#deps.log.error("no metrics port for now", { reason: error.message });
+      }
+      this.#retry = this.#deps.timers.after(RETRY_MS, () => this.#listenForMetrics(tries + 1));
+    }
+  }
+
+  /** Loads an HTTP server: not before traffic flows. */
+  async answer(): Promise<void> {
+    const tls = await this.#deps.metrics.tls();
+    const answerers: { readonly [name in Name]: Answerer } = {
+      metrics: (method, target, socket) =>
+        tls?.refusal(socket, target) ?? answerMetrics(this.#source, method, target),
+      admin: async (method, target) => {
+        if (isUpgrade(method, target)) return upgradeAnswer(await this.#builds.upgrade());
+        if (isRollback(method, target)) return upgradeAnswer(await this.#builds.rollBack());
+        const decision = decisionIn(method, target);
+        return decision === undefined
+          ? answerAdmin(this.#source, method, target)
+          : decisionAnswer(await this.#desk.explain(decision));
+      },
+    };
+    const { serveLocally } = await import("../../os/tcp/local-http.ts");
+    for (const [name, fd] of [...this.#listening]) {
+      const makeListener = name === "metrics" ? tls?.makeListener : undefined;
+      this.#servers.set(name, serveLocally(fd, answerers[name], makeListener));
+      this.#listening.delete(name);
+    }
+  }
+
+  get sockets(): readonly KeptDescriptor[] {
+    return [
+      ...this.#listening,
+      ...[...this.#servers].map(([name, { fd }]) => [name, fd] as const),
+    ].map(([name, fd]) => ({ name, fd }));
+  }
+
+  /** Asks no more; a successor has the sockets. */
+  giveAway(): void {
+    this.#retry?.cancel();
+    for (const server of this.#servers.values()) server.close();
+    for (const fd of this.#listening.values()) closeListener(fd);
+    this.#servers.clear();
+    this.#listening.clear();
+  }
+
+  /** For good, unless they were given away. */
+  close(): void {
+    if (this.#servers.size + this.#listening.size === 0) return;
+    this.giveAway();
+    rmSync(this.#config.adminSocket, { force: true });
+  }
+}

@@ -1,0 +1,290 @@
+import { expect, test } from "bun:test";
+import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
+import { compileDocuments } from "../../../test/support/mesh/document-mesh.ts";
+import {
+  providerDocuments,
+  telemetryDocument,
+} from "../../../test/support/telemetry/traced-mesh.ts";
+import { readResources } from "../../api/read-yaml.ts";
+import type { AgentStatus } from "../../api/session/admin.ts";
+import { SeededRandom } from "../../base/clock.ts";
+import { SILENT_LOG } from "../../base/log.ts";
+import { EdgeSummary } from "../../observe/metrics/edges.ts";
+import {
+  RequestFamily,
+  type Traffic,
+  UNKNOWN_PARTY,
+} from "../../observe/metrics/request-metrics.ts";
+import {
+  type DroppedSeries,
+  type SeriesAnnouncement,
+  SeriesTable,
+} from "../../observe/metrics/series.ts";
+import { metricItems } from "../../protocol/otlp/metric-items.ts";
+import { MetricsExport, SWEEP_EVERY_MS } from "./metrics-export.ts";
+
+const STATUS = {
+  ...{ agentVersion: "1.2.3", server: { isConnected: true }, problems: [] },
+  ...{ openConnections: 0, workers: 1, threadsReplaced: 0 },
+};
+
+function agent(cells = 8_192) {
+  const warnings: string[] = [];
+  const sent: { text: string; points: number }[] = [];
+  const sums = { count: 0, failing: 0 };
+  const clock = new VirtualClock();
+  const metrics = new MetricsExport(
+    { stateDir: "", metricsScrapers: [], outputCerts: undefined, connectionsMax: 1 },
+    {
+      ...{ clock, timers: clock },
+      log: { ...SILENT_LOG, warn: (message) => void warnings.push(message) },
+      random: new SeededRandom(1),
+      encode: (...all) => Promise.resolve(metricItems(...all)),
+      send: (_collector, [item, points]) =>
+        void sent.push({ text: new TextDecoder().decode(item), points }),
+      control: () => undefined,
+      series: () => {
+        sums.count++;
+        if (sums.failing-- > 0) throw new Error("a bug");
+        return tables;
+      },
+      status: () => STATUS as unknown as AgentStatus,
+      isReady: () => true,
+    },
+  );
+  const table: SeriesTable = new SeriesTable({ cells }, (one): void => {
+    view.series.push(one);
+    metrics.noteSeries(one);
+  });
+  const view = {
+    ...{ memory: table.memory, series: [] as SeriesAnnouncement[] },
+    free: (dropped: DroppedSeries) => table.free(dropped),
+  };
+  const tables = [view];
+  const call = (
+    from: string,
+    to: string,
+    status = 200,
+    reporter: Traffic["reporter"] = "destination",
+  ) =>
+    new RequestFamily(table, {
+      ...{ reporter, security: "mutual_tls" },
+      source: { ...UNKNOWN_PARTY, workload: from, namespace: "default" },
+      destination: { ...UNKNOWN_PARTY, workload: to, namespace: "default" },
+      service: { host: to, name: to, namespace: "default" },
+    }).record(status, "-", 250, 1, 1);
+  const scrape = async (inSeconds = false) =>
+    (await Array.fromAsync(metrics.scrape(inSeconds))).join("");
+  /** Returns the warnings of the compiler. The agent's one workload is default/client. */
+  const declare = async (documents: string) => {
+    const { client, problems } = compileDocuments(providerDocuments() + documents);
+    await metrics.follow(client);
+    return problems.map(({ reason }) => reason);
+  };
+  const pass = async (ms: number) => {
+    for (let i = 0; i < ms; i += 100) {
+      clock.pass(100);
+      await new Promise((resolve) => setImmediate(resolve));
+    }
+  };
+  /** Lets an hour pass, as if a table were half full. */
+  const sweep = async (meanwhile = () => {}) => {
+    metrics.noteSeries({
+      index: 2 ** 17,
+      name: "",
+      type: "counter",
+      labels: {},
+      buckets: undefined,
+    });
+    await import("../../observe/metrics/idle-series.ts");
+    await pass(2_000);
+    meanwhile();
+    clock.pass(SWEEP_EVERY_MS - 2_000);
+    await pass(2_000);
+  };
+  return { declare, pass, sweep, sent, sums, metrics, table, tables, warnings, call, scrape };
+}
+
+/** Of the lines of one metric that contain all parts. */
+const sumOf = (text: string, name: string, ...parts: string[]): number =>
+  text
+    .split("\n")
+    .filter((line) => line.startsWith(`${name}{`) && parts.every((part) => line.includes(part)))
+    .reduce((sum, line) => sum + Number(line.split(" ").at(-1)), 0);
+
+test("a full table folds callers, keeps service and status, loses no count, and is reported once", async () => {
+  const { metrics, table, tables, warnings, call, scrape } = agent();
+  call("first", "web");
+  expect(await scrape()).toContain("\nironmesh_series_overflow 0\n");
+  for (let i = 0; i < 500; i++) call(`caller-${i}`, "web");
+  call("late", "web", 503);
+  table.counter("ironmesh_mesh_refused_total", { reason: "expired" }).add();
+  const text = await scrape();
+  expect(sumOf(text, "istio_requests_total", 'destination_service="web"')).toBe(502);
+  expect(sumOf(text, "istio_requests_total", 'response_code="503"', 'overflow="true"')).toBe(1);
+  expect(text).toContain('ironmesh_mesh_refused_total{reason="expired"} 1\n');
+  expect(text).toContain("\nironmesh_series_overflow 1\n");
+  expect(warnings).toEqual([expect.stringContaining("table of metric series is full")]);
+  expect(metrics.troubles[0]?.next).toContain("meshctl upgrade");
+  const { edges, omitted } = new EdgeSummary().take(tables);
+  expect(edges.length + omitted).toBe(502);
+  expect(edges.filter(({ source }) => source.workload === "unknown")).toEqual([]);
+});
+
+test("a large scrape comes in pieces of bounded size", async () => {
+  const { metrics, call } = agent();
+  for (let i = 0; i < 20; i++) call(`caller-${i}`, "web");
+  const lengths = (await Array.fromAsync(metrics.scrape(false))).map(({ length }) => length);
+  expect(lengths.length).toBeGreaterThan(5);
+  expect(Math.max(...lengths)).toBeLessThan(100_000);
+});
+
+test("scrapes that arrive during a sum share the next one, and see the calls before them", async () => {
+  const { call, scrape, sums } = agent();
+  call("client", "web");
+  const first = scrape();
+  while (sums.count === 0) await new Promise((resolve) => setImmediate(resolve));
+  call("client", "web");
+  const later = await Promise.all(Array.from({ length: 10 }, () => scrape()));
+  await first;
+  expect(later.map((text) => sumOf(text, "istio_requests_total"))).toEqual(Array(10).fill(2));
+  expect(sums.count).toBeLessThanOrEqual(3);
+});
+
+test("in seconds, a duration has the same counts under scaled bounds", async () => {
+  const { call, scrape } = agent();
+  call("client", "web");
+  const text = await scrape(true);
+  expect(sumOf(text, "istio_request_duration_seconds_bucket", 'le="0.1"')).toBe(0);
+  expect(sumOf(text, "istio_request_duration_seconds_bucket", 'le="0.25"')).toBe(1);
+  expect(sumOf(text, "istio_request_duration_seconds_sum")).toBe(0.25);
+  expect(text).not.toContain("milliseconds");
+});
+
+const forMesh = (metrics: string) =>
+  telemetryDocument("istio-system/mesh", `metrics: [${metrics}]`);
+const forClient = (metrics: string) =>
+  telemetryDocument(
+    "default/one",
+    `selector: { matchLabels: { app: client } }, metrics: [${metrics}]`,
+  );
+
+test("a removed tag adds series up, only for the selected workload and side, and the graph still sees every caller", async () => {
+  const { declare, call, scrape, tables } = agent();
+  for (const to of ["client", "neighbour"]) for (const from of ["x", "y"]) call(from, to);
+  call("client", "web", 200, "source");
+  const tags = `source_workload: { operation: REMOVE }, env: { value: "'prod'" }`;
+  expect(
+    await declare(
+      forClient(`{ overrides: [{ match: { mode: SERVER }, tagOverrides: { ${tags} } }] }`),
+    ),
+  ).toEqual([]);
+  const lines = (await scrape())
+    .split("\n")
+    .filter((line) => line.startsWith("istio_requests_total"));
+  expect(lines).toHaveLength(4);
+  expect(lines.filter((line) => !line.includes("source_workload="))).toEqual([
+    expect.stringMatching(/destination_workload="client".*env="prod"\} 2$/),
+  ]);
+  expect(new EdgeSummary().take(tables).edges).toHaveLength(5);
+});
+
+test("a workload enables one metric that the mesh has disabled, and all counts return without the Telemetry", async () => {
+  const { declare, call, scrape } = agent();
+  call("x", "client");
+  call("x", "neighbour");
+  await declare(
+    forMesh("{ providers: [{ name: prometheus }], overrides: [{ disabled: true }] }") +
+      forClient("{ overrides: [{ match: { metric: REQUEST_COUNT }, disabled: false }] }"),
+  );
+  const text = await scrape();
+  expect(text.match(/^istio_req\w+/gm)).toEqual(["istio_requests_total"]);
+  expect(text).toContain("ironmesh_agent_ready 1");
+  await declare("");
+  expect(sumOf(await scrape(), "istio_request_bytes_count")).toBe(2);
+});
+
+test("a collector gets every series of its workloads in bounded items, and nothing after a stop", async () => {
+  const { metrics, declare, call, scrape, pass, sent } = agent(65_536);
+  for (let i = 0; i < 200; i++) call(`caller-${i}`, "client");
+  call("x", "neighbour");
+  await declare(forClient("{ providers: [{ name: otel }], reportingInterval: 2s }"));
+  expect(sumOf(await scrape(), "istio_requests_total")).toBe(1);
+  const points = () => sent.reduce((sum, one) => sum + one.points, 0);
+  for (let i = 0; i < 100 && points() < 800; i++) await pass(100);
+  expect(points()).toBe(800);
+  expect(sent.length).toBeGreaterThan(4);
+  expect(sent.filter(({ text }) => /neighbour|ironmesh_agent/.test(text))).toEqual([]);
+  metrics.stop();
+  await pass(5_000);
+  expect(points()).toBe(800);
+});
+
+test("a Telemetry cannot forge a measured label, set a reserved one, or use an expression", () => {
+  const refusals = {
+    [`destination_workload: { value: "'bank'" }`]: "is measured by the agent",
+    [`le: { value: "'1'" }`]: "is reserved",
+    [`my-tag: { value: "'1'" }`]: "must be a label name",
+    "host: { value: request.host }": "other expressions are not supported yet",
+    [`host: { value: "'a' + 'b'" }`]: "other expressions are not supported yet",
+  };
+  for (const [tag, reason] of Object.entries(refusals))
+    expect(
+      JSON.stringify(
+        readResources(forMesh(`{ overrides: [{ tagOverrides: { ${tag} } }] }`), "t.yaml"),
+      ),
+    ).toContain(reason);
+});
+
+test("an export that throws does not end the later ones", async () => {
+  const { declare, call, pass, sent, sums } = agent();
+  call("x", "client");
+  sums.failing = 1;
+  await declare(forClient("{ providers: [{ name: otel }], reportingInterval: 1s }"));
+  await pass(5_000);
+  expect(sent.length).toBeGreaterThan(0);
+});
+
+test("idle series make room for new ones, and an old counter never writes into their cells", async () => {
+  const { table, tables, metrics, call, scrape, sweep } = agent();
+  const held = table.counter("istio_tcp_sent_bytes_total", { reporter: "source" });
+  held.add(7);
+  table.counter("ironmesh_bugs_total").add();
+  for (let i = 0; i < 120; i++) call(`old-${i}`, "web");
+  const graph = new EdgeSummary();
+  graph.take(tables);
+  expect(metrics.troubles[0]).toBeDefined();
+  await sweep();
+  expect(metrics.troubles[0]).toBeUndefined();
+  for (let i = 0; i < 90; i++) call(`new-${i}`, "web");
+  held.add(2);
+  const text = await scrape();
+  expect(text).not.toMatch(/old-|overflow="true"/);
+  expect(sumOf(text, "istio_requests_total")).toBe(90);
+  expect(sumOf(text, "istio_request_bytes_count")).toBe(90);
+  expect(sumOf(text, "istio_tcp_sent_bytes_total")).toBe(2);
+  expect(text).toContain("\nironmesh_bugs_total 1\n");
+  const names = graph.take(tables).edges.map(({ source }) => source.workload);
+  expect(names.filter((name) => name.startsWith("new-"))).toHaveLength(90);
+});
+
+test("an idle series stays while an export adds it to a busy one, and a count during the sweep survives", async () => {
+  const { declare, table, tables, call, scrape, sweep } = agent();
+  const tags = "source_workload: { operation: REMOVE }";
+  await declare(forClient(`{ overrides: [{ tagOverrides: { ${tags} } }] }`));
+  for (const from of ["idle", "busy"]) call(from, "client");
+  call("x", "neighbour");
+  const graph = new EdgeSummary();
+  graph.take(tables);
+  for (const view of tables)
+    view.free = (dropped) => {
+      call("x", "neighbour");
+      table.free(dropped);
+    };
+  await sweep(() => call("busy", "client"));
+  const text = await scrape();
+  expect(sumOf(text, "istio_requests_total", 'destination_workload="client"')).toBe(3);
+  expect(sumOf(text, "istio_requests_total", 'destination_workload="neighbour"')).toBe(1);
+  const callers = graph.take(tables).edges.map(({ source }) => source.workload);
+  expect(callers.sort()).toEqual(["busy", "x"]);
+});

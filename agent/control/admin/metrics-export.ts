@@ -1,0 +1,220 @@
+// How an agent's metrics leave the host. Each way loads its code at its first use, so an agent that is not scraped pays nothing.
+import type { AgentStatus, Trouble } from "../../api/session/admin.ts";
+import type { Clock, Random, Timer, Timers } from "../../base/clock.ts";
+import type { Log } from "../../base/log.ts";
+import type { AgentFacts } from "../../observe/metrics/agent-metrics.ts";
+import type { IdleSeries } from "../../observe/metrics/idle-series.ts";
+import { MetricRules } from "../../observe/metrics/metric-rules.ts";
+import { type Family, prometheusPieces, type TableView } from "../../observe/metrics/prometheus.ts";
+import {
+  isOverflow,
+  SERIES_TABLE_DEFAULTS,
+  type SeriesAnnouncement,
+} from "../../observe/metrics/series.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
+import type { Control } from "../control.ts";
+import type { OutputCerts } from "../identity/output-certs.ts";
+import type { AgentOptions } from "../state/options.ts";
+import type { ThreadKeys } from "../supervisor/thread-messages.ts";
+import type { MetricItem, MetricsPusher, MetricsPusherDeps } from "./metrics-pusher.ts";
+import type { MetricsTls } from "./metrics-tls.ts";
+
+type MetricsConfig = Pick<
+  AgentOptions,
+  "stateDir" | "metricsScrapers" | "outputCerts" | "connectionsMax"
+>;
+
+export interface MetricsExportDeps extends Pick<MetricsPusherDeps, "send"> {
+  /** As OTLP. The times are of the wall clock. */
+  encode(
+    families: readonly Family[],
+    times: { startMs: number; nowMs: number },
+  ): Promise<Iterator<MetricItem>>;
+  readonly random: Random;
+  control(): Control | undefined;
+  series(): readonly TableView[];
+  status(): AgentStatus;
+  isReady(): boolean;
+  readonly clock: Clock;
+  readonly timers: Timers;
+  readonly log: Log;
+}
+
+const OVERFLOW: Trouble = {
+  found: 'the table of metric series is full: new series lose labels and get overflow="true"',
+  next: "idle series are freed within two hours, and `meshctl upgrade` frees all at once; see docs/metrics.md#cardinality",
+};
+
+/** Sweeps begin when a table is half full. Until then a rare series keeps its count, and the agent needs no timer. */
+const SWEEP_FROM_CELLS = SERIES_TABLE_DEFAULTS.cells / 2;
+export const SWEEP_EVERY_MS = 3_600_000;
+
+export class MetricsExport {
+  readonly #config: MetricsConfig;
+  readonly #deps: MetricsExportDeps;
+  readonly #rules = new MetricRules();
+  #pusher: MetricsPusher | undefined;
+  #keys: ThreadKeys | undefined;
+  #tls: MetricsTls | undefined;
+  #outputCerts: OutputCerts | undefined;
+  /** Settles when the last sum for scrapes is done. */
+  #summed: Promise<unknown> = Promise.resolve();
+  /** A sum that has not begun. */
+  #nextSum: Promise<Family[]> | undefined;
+  #sumsRunning = 0;
+  #idle: IdleSeries | undefined;
+  #sweep: Timer | undefined;
+  #hasOverflowed = false;
+  #isStopped = false;
+
+  constructor(config: MetricsConfig, deps: MetricsExportDeps) {
+    this.#config = config;
+    this.#deps = deps;
+  }
+
+  /** Prometheus text. The values are read at the first piece. */
+  async *scrape(wantsSeconds: boolean): AsyncGenerator<string> {
+    const { inSeconds } = await import("../../observe/metrics/agent-metrics.ts");
+    const families = await this.#sharedSum();
+    yield* prometheusPieces(wantsSeconds ? families.map(inSeconds) : families);
+  }
+
+  /** One sum runs at a time. Scrapes that arrive meanwhile share the next one, so none gets values from before its request. */
+  #sharedSum(): Promise<Family[]> {
+    this.#nextSum ??= this.#summed.then(() => {
+      this.#nextSum = undefined;
+      return this.#families(undefined);
+    });
+    // The array of families must not stay in memory.
+    this.#summed = Promise.allSettled([this.#nextSum]).then(() => undefined);
+    return this.#nextSum;
+  }
+
+  /** `collector`: its name, or undefined for a scrape. */
+  async #families(collector: string | undefined): Promise<Family[]> {
+    const { stateFamilies, threadFamilies } = await import(
+      "../../observe/metrics/agent-metrics.ts"
+    );
+    const facts = this.#facts();
+    this.#sumsRunning++;
+    const summed = await threadFamilies(facts.tables, this.#rules.relabelFor(collector)).finally(
+      () => this.#sumsRunning--,
+    );
+    return [...summed, ...(this.#rules.getsAgentMetrics(collector) ? stateFamilies(facts) : [])];
+  }
+
+  follow(snapshot: Snapshot): Promise<void> {
+    this.#rules.follow(snapshot);
+    return this.#followTargets();
+  }
+
+  async #followTargets(): Promise<void> {
+    if (this.#pusher === undefined && this.#rules.targets.length > 0) {
+      const { MetricsPusher } = await import("./metrics-pusher.ts");
+      const { PROCESS_START_MS: startMs } = await import(
+        "../../observe/metrics/process-metrics.ts"
+      );
+      const deps = this.#deps;
+      const items = async (collector: string) =>
+        deps.encode(await this.#families(collector), { startMs, nowMs: deps.clock.wallMs() });
+      this.#pusher ??= new MetricsPusher({ ...deps, items });
+    }
+    this.#pusher?.follow(this.#isStopped ? [] : this.#rules.targets);
+  }
+
+  #facts(): AgentFacts {
+    const deps = this.#deps;
+    return {
+      tables: deps.series(),
+      status: deps.status(),
+      isReady: deps.isReady(),
+      connectionsMax: this.#config.connectionsMax,
+      certificates: deps.control()?.identities.identities ?? [],
+    };
+  }
+
+  /** Undefined: the metrics port speaks plaintext. */
+  async tls(): Promise<MetricsTls | undefined> {
+    if (this.#config.metricsScrapers.length === 0) return undefined;
+    const { MetricsTls } = await import("./metrics-tls.ts");
+    this.#tls ??= new MetricsTls(this.#config, this.#deps);
+    await this.#tls.load();
+    await this.#followKeys();
+    return this.#tls;
+  }
+
+  useKeys(keys: ThreadKeys): void {
+    this.#keys = keys;
+    void this.#followKeys();
+  }
+
+  async #followKeys(): Promise<void> {
+    const wanted = this.#config.outputCerts;
+    if (wanted !== undefined) {
+      const { OutputCerts } = await import("../identity/output-certs.ts");
+      this.#outputCerts ??= new OutputCerts(wanted, this.#deps);
+    }
+    if (this.#keys === undefined || this.#isStopped) return;
+    this.#tls?.useKeys(this.#keys);
+    this.#outputCerts?.useKeys(this.#keys);
+  }
+
+  #sweepAfter(ms: number): void {
+    const { timers, log } = this.#deps;
+    this.#sweep = timers.after(ms, () => {
+      this.#sweepAfter(SWEEP_EVERY_MS);
+      this.#freeIdleSeries().catch((cause: unknown) =>
+        log.error("failed to free idle metric series", { cause: String(cause) }),
+      );
+    });
+  }
+
+  async #freeIdleSeries(): Promise<void> {
+    const { IdleSeries } = await import("../../observe/metrics/idle-series.ts");
+    const deps = this.#deps;
+    this.#idle ??= new IdleSeries({
+      // An old process reports the growth of its cells by their indexes, so its tables stay as they are.
+      tables: () => (this.#isStopped ? [] : deps.series()),
+      grouping: () => this.#rules.grouping(),
+      isSumming: () => this.#sumsRunning > 0,
+      pause: () => new Promise((resolve) => deps.timers.after(1, resolve)),
+    });
+    const count = await this.#idle.sweep();
+    if (count === 0) return;
+    deps.log.info("freed idle metric series", { count });
+    this.#hasOverflowed &&= deps
+      .series()
+      .some(({ series }) => series.some((one) => isOverflow(one.labels)));
+  }
+
+  /** Starts the sweeps of idle series, and logs the first series that did not fit. */
+  noteSeries({ name, labels, index }: SeriesAnnouncement): void {
+    if (index >= SWEEP_FROM_CELLS && this.#sweep === undefined) this.#sweepAfter(0);
+    if (this.#hasOverflowed || !isOverflow(labels)) return;
+    this.#hasOverflowed = true;
+    const service = labels["destination_service"];
+    this.#deps.log.warn(OVERFLOW.found, { metric: name, service, next: OVERFLOW.next });
+  }
+
+  get troubles(): readonly (Trouble | undefined)[] {
+    return [
+      this.#hasOverflowed ? OVERFLOW : undefined,
+      this.#tls?.trouble,
+      this.#outputCerts?.trouble,
+    ];
+  }
+
+  /** The agent ends, or a successor takes over its files. */
+  stop(): void {
+    this.#isStopped = true;
+    this.#pusher?.follow([]);
+    this.#tls?.stop();
+    this.#outputCerts?.stop();
+  }
+
+  resume(): void {
+    this.#isStopped = false;
+    void this.#followTargets();
+    void this.#followKeys();
+  }
+}

@@ -1,0 +1,83 @@
+// Schedules the exports of metrics by OTLP. The main thread encodes them, and the first data thread sends them (OtlpExporter).
+import type { Random, Timer, Timers } from "../../base/clock.ts";
+import type { Log } from "../../base/log.ts";
+import type { MetricsTarget } from "../../observe/metrics/metric-rules.ts";
+import type { Collector } from "../../policy/telemetry.ts";
+
+/** One encoded Metric, and the number of its data points. */
+export type MetricItem = readonly [item: Uint8Array, points: number];
+
+export interface MetricsPusherDeps {
+  /** The current values for that collector. */
+  items(collector: string): Promise<Iterator<MetricItem>>;
+  send(collector: Collector, item: MetricItem): void;
+  readonly timers: Timers;
+  readonly random: Random;
+  readonly log: Log;
+}
+
+/** A full table is several times the exporter's queue, so it is handed over at 2.5 MB/s. */
+const BURST_BYTES = 262_144;
+const PAUSE_MS = 100;
+
+interface Run {
+  target: MetricsTarget;
+  timer?: Timer;
+}
+
+export class MetricsPusher {
+  readonly #deps: MetricsPusherDeps;
+  /** By the collector's name and interval, so a new snapshot with the same ones keeps their schedule. */
+  #runs = new Map<string, Run>();
+
+  constructor(deps: MetricsPusherDeps) {
+    this.#deps = deps;
+  }
+
+  /** Without targets it has no timer. */
+  follow(targets: readonly MetricsTarget[]): void {
+    const before = this.#runs;
+    this.#runs = new Map();
+    for (const target of targets) {
+      const run: Run = before.get(keyOf(target)) ?? { target };
+      run.target = target;
+      this.#runs.set(keyOf(target), run);
+      // All hosts get a version at once, and must not export at once.
+      if (!before.delete(keyOf(target))) this.#wait(run, this.#deps.random.unit());
+    }
+    for (const { timer } of before.values()) timer?.cancel();
+  }
+
+  #wait(run: Run, intervals = 1): void {
+    run.timer = this.#deps.timers.after(intervals * run.target.intervalMs, () => {
+      void this.#export(run)
+        .catch((cause: unknown) => {
+          const collector = run.target.collector.name;
+          this.#deps.log.error("an export of metrics failed", { collector, cause: String(cause) });
+        })
+        .then(() => this.#isWanted(run) && this.#wait(run));
+    });
+  }
+
+  #isWanted(run: Run): boolean {
+    return this.#runs.get(keyOf(run.target)) === run;
+  }
+
+  async #export(run: Run): Promise<void> {
+    const items = await this.#deps.items(run.target.collector.name);
+    for (let bytes = 0; this.#isWanted(run); ) {
+      const next = items.next();
+      if (next.done) return;
+      this.#deps.send(run.target.collector, next.value);
+      bytes += next.value[0].length;
+      if (bytes < BURST_BYTES) continue;
+      bytes = 0;
+      await new Promise<void>((resolve) => {
+        run.timer = this.#deps.timers.after(PAUSE_MS, resolve);
+      });
+    }
+  }
+}
+
+const keyOf = ({ collector, intervalMs }: MetricsTarget): string =>
+  `${intervalMs} ${collector.name}`;

@@ -1,0 +1,85 @@
+import { afterAll, expect, test } from "bun:test";
+import { once } from "node:events";
+import { connect as connectPlain } from "node:net";
+import { connect } from "node:tls";
+import { freePort } from "../../../test/support/base/free-port.ts";
+import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
+import { type TestLeaf, testAuthority, testLeaf } from "../../../test/support/security/test-pki.ts";
+import { SILENT_LOG } from "../../base/log.ts";
+import { listenOn } from "../../os/tcp/listening-socket.ts";
+import { serveLocally } from "../../os/tcp/local-http.ts";
+import { MetricsTls } from "./metrics-tls.ts";
+
+const idOf = (account: string) => [`spiffe://cluster.local/ns/monitoring/sa/${account}`];
+const root = await testAuthority();
+const timers = new VirtualClock();
+let aheadMs = 0;
+const tls = new MetricsTls(
+  { stateDir: "", metricsScrapers: ["monitoring/prometheus"] },
+  {
+    control: () => undefined,
+    clock: { nowMs: () => timers.nowMs(), wallMs: () => Date.now() + aheadMs },
+    timers,
+    log: SILENT_LOG,
+  },
+);
+tls.useKeys({ identities: [await testLeaf(root, idOf("host"))], trustBundle: [root.pem] });
+const port = await freePort();
+const server = serveLocally(
+  listenOn("127.0.0.1", port),
+  (_method, target, socket) =>
+    tls.refusal(socket, target) ?? { status: 200, contentType: "text/plain", body: "" },
+  tls.makeListener,
+);
+afterAll(() => {
+  server.close();
+  tls.stop();
+});
+
+/** Returns a function that sends one request on the connection. It resolves to the status, or to "closed". */
+function client(leaf?: TestLeaf): (path?: string) => Promise<string> {
+  const own = leaf && { cert: leaf.certificates.join(""), key: leaf.keyPem };
+  const socket = connect({ host: "127.0.0.1", port, rejectUnauthorized: false, ...own });
+  socket.on("error", () => socket.destroy());
+  return (path = "/metrics") =>
+    new Promise((resolve) => {
+      socket.once("data", (bytes) => resolve(bytes.toString().slice(9, 12)));
+      socket.once("close", () => resolve("closed"));
+      socket.write(`GET ${path} HTTP/1.1\r\nhost: agent\r\n\r\n`);
+    });
+}
+
+test("only a valid certificate of the mesh for a named account reads metrics", async () => {
+  expect(await client(await testLeaf(root, idOf("prometheus")))()).toBe("200");
+  expect(await client()("/healthz/ready")).toBe("200");
+  expect(await client()("/healthz/ready/../../metrics")).toBe("403");
+  for (const leaf of [
+    undefined,
+    await testLeaf(root, idOf("other")),
+    await testLeaf(root, idOf("prometheus"), -60_000),
+    await testLeaf(await testAuthority(), idOf("prometheus")),
+  ])
+    expect(await client(leaf)()).toMatch(/^(?:403|closed)$/);
+});
+
+test("a kept connection ends when its certificate has expired", async () => {
+  const ask = client(await testLeaf(root, idOf("prometheus")));
+  expect(await ask()).toBe("200");
+  aheadMs = 7_200_000;
+  const status = await ask();
+  aheadMs = 0;
+  expect(status).toBe("closed");
+});
+
+test("silent clients keep no scraper out, and the port closes them", async () => {
+  const closed: Promise<unknown>[] = [];
+  for (let i = 0; i < 65; i++) {
+    const socket = connectPlain(port, "127.0.0.1").on("error", () => socket.destroy());
+    closed.push(new Promise((resolve) => socket.resume().once("close", resolve)));
+    await once(socket, "connect");
+  }
+  await closed[0];
+  expect(await client(await testLeaf(root, idOf("prometheus")))()).toBe("200");
+  timers.pass(5_000);
+  await Promise.all(closed);
+});

@@ -1,0 +1,187 @@
+// mTLS on the metrics port (`--metrics-scraper`). The port has a certificate of its own: the host's identity and METRICS_SERVER_NAME.
+// The agent renews it whenever the host's certificate was renewed, and keeps it on disk.
+import { constants, X509Certificate } from "node:crypto";
+import type { Socket } from "node:net";
+import { join } from "node:path";
+import { createSecureContext, createServer, type Server, TLSSocket } from "node:tls";
+import { accountOf } from "../../api/schema/spiffe.ts";
+import { ADMIN_PATHS, type Trouble } from "../../api/session/admin.ts";
+import {
+  type CertificateRequest,
+  type CertificateResponse,
+  METRICS_SERVER_NAME,
+} from "../../api/session/session.ts";
+import type { Clock, Timers } from "../../base/clock.ts";
+import { Crowd } from "../../base/fair-set.ts";
+import type { Log } from "../../base/log.ts";
+import { networkOf } from "../../base/net/ip-text.ts";
+import { readIfThere, writeDurably } from "../../os/files/atomic-file.ts";
+import type { MakeListener } from "../../os/tcp/local-http.ts";
+import type { ServerClient } from "../client/server-client.ts";
+import { type OwnCertificate, uriIn } from "../client/server-tls.ts";
+import { PkiCertificateMaker } from "../identity/csr.ts";
+import { RetriedTask } from "../identity/retried-task.ts";
+import type { ThreadKeys } from "../supervisor/thread-messages.ts";
+import type { AdminAnswer } from "./routes.ts";
+
+const FILE = "metrics-certificate.json";
+const FILE_BYTES_MAX = 65_536;
+const HANDSHAKE_MS = 5_000;
+/** One more ends the oldest handshake of the address that has most. */
+const HANDSHAKES_MAX = 64;
+
+interface Config {
+  readonly stateDir: string;
+  /** `NAMESPACE/ACCOUNT` */
+  readonly metricsScrapers: readonly string[];
+}
+
+interface Deps {
+  control():
+    | { readonly client: ServerClient; readonly host: { readonly trustDomain: string } }
+    | undefined;
+  readonly clock: Clock;
+  readonly timers: Timers;
+  readonly log: Log;
+}
+
+interface Held extends OwnCertificate {
+  /** The host's certificate at the time when this one was issued. */
+  readonly hostLeaf: string | undefined;
+}
+
+export class MetricsTls {
+  readonly #config: Config;
+  readonly #deps: Deps;
+  readonly #renewal: RetriedTask;
+  #keys: ThreadKeys | undefined;
+  #held: Held | undefined;
+  #server: Server | undefined;
+
+  constructor(config: Config, deps: Deps) {
+    this.#config = config;
+    this.#deps = deps;
+    const words = {
+      found: "cannot get a certificate for the metrics port",
+      next: "check the connection to the config server, and upgrade it if it is older than this agent",
+    };
+    this.#renewal = new RetriedTask(words, () => this.#renew(), deps);
+  }
+
+  /** Reads the stored certificate. A damaged file counts as none. */
+  async load(): Promise<void> {
+    try {
+      const text = await readIfThere(join(this.#config.stateDir, FILE), FILE_BYTES_MAX);
+      if (text === undefined) return;
+      const held = JSON.parse(text) as Held;
+      createSecureContext(this.#options(held));
+      this.#held ??= held;
+    } catch (cause) {
+      this.#deps.log.warn("ignoring the stored certificate of the metrics port", {
+        reason: String(cause),
+      });
+    }
+  }
+
+  useKeys(keys: ThreadKeys): void {
+    this.#keys = keys;
+    this.#server?.setSecureContext(this.#options());
+    this.#renewal.request();
+  }
+
+  async #renew(): Promise<void> {
+    const [own] = this.#keys?.identities ?? [];
+    if (own === undefined) throw new Error("the host has no certificate");
+    const [hostLeaf] = own.certificates;
+    if (this.#held?.hostLeaf === hostLeaf) return;
+    const control = this.#deps.control();
+    if (control === undefined) throw new Error("the agent has just started");
+    const { identity } = own;
+    const maker = new PkiCertificateMaker(control.host, {
+      wallMs: () => this.#deps.clock.wallMs(),
+    });
+    const { csrPem, keyPem } = await maker.createCsr(identity);
+    const request: CertificateRequest = { csrs: [csrPem], isForMetrics: true };
+    const answer = await control.client.post("/v1/certificates", request);
+    if (!answer.ok)
+      throw new Error(answer.error.is === "refused" ? answer.error.message : answer.error.reason);
+    const { certificates = [] } = (answer.value as CertificateResponse).issued[0] ?? {};
+    const checked = await maker.check(
+      { identity, keyPem },
+      certificates,
+      this.#keys?.trustBundle ?? [],
+    );
+    if (!checked.ok) throw new Error(checked.error);
+    if (new X509Certificate(certificates[0] ?? "").checkHost(METRICS_SERVER_NAME) === undefined)
+      throw new Error(`the certificate lacks the name ${METRICS_SERVER_NAME}`);
+    this.#held = { certificates, keyPem, hostLeaf };
+    this.#server?.setSecureContext(this.#options());
+    await writeDurably(join(this.#config.stateDir, FILE), JSON.stringify(this.#held));
+  }
+
+  /** Until the port has its own certificate, the host's serves health checks. */
+  #options(own: OwnCertificate | undefined = this.#held ?? this.#keys?.identities[0]) {
+    return {
+      ...(own === undefined ? {} : { cert: own.certificates.join(""), key: own.keyPem }),
+      ca: [...(this.#keys?.trustBundle ?? [])],
+      minVersion: "TLSv1.3" as const,
+      secureOptions: constants.SSL_OP_NO_TICKET,
+      requestCert: true,
+      // Health checks have no certificate. refusal() judges each request.
+      rejectUnauthorized: false,
+    };
+  }
+
+  readonly makeListener: MakeListener = (accept) => {
+    const handshakes = new Crowd<Socket>(HANDSHAKES_MAX);
+    const ends = new WeakMap<Socket, () => void>();
+    const server = createServer(
+      { ...this.#options(), handshakeTimeout: HANDSHAKE_MS },
+      (socket) => {
+        ends.get(socket)?.();
+        accept(socket);
+      },
+    );
+    // Bun ignores handshakeTimeout, but shows the TLSSocket before its handshake. Deno obeys the option.
+    server.on("connection", (socket: Socket) => {
+      if (!(socket instanceof TLSSocket)) return;
+      const caller = networkOf(socket.remoteAddress ?? "");
+      const room = handshakes.makeRoom(caller, () => true);
+      if (room === "none") return void socket.destroy();
+      if (typeof room === "object") room.ends.destroy();
+      handshakes.add(caller, socket);
+      const deadline = this.#deps.timers.after(HANDSHAKE_MS, () => socket.destroy());
+      const end = (): void => {
+        deadline.cancel();
+        handshakes.delete(caller, socket);
+      };
+      ends.set(socket, end);
+      socket.on("error", () => socket.destroy()).once("close", end);
+    });
+    server.on("tlsClientError", (_error, socket) => socket.destroy());
+    this.#server = server;
+    return server;
+  };
+
+  /** Undefined: the request may be answered. */
+  refusal(socket: Socket, target: string): AdminAnswer | undefined {
+    if (target === ADMIN_PATHS.ready) return undefined;
+    // Deno reports every resumed session as authorized.
+    const isProven = socket instanceof TLSSocket && socket.authorized && !socket.isSessionReused();
+    const certificate = isProven ? socket.getPeerX509Certificate() : undefined;
+    const isValid = Date.parse(certificate?.validTo ?? "") > this.#deps.clock.wallMs();
+    if (certificate !== undefined && !isValid) socket.destroy(); // the scraper reconnects with its renewed certificate
+    const account = accountOf(uriIn(certificate?.subjectAltName ?? "") ?? "");
+    if (isValid && this.#config.metricsScrapers.includes(account ?? "")) return undefined;
+    const body = "this needs the certificate of an account that --metrics-scraper names\n";
+    return { status: 403, contentType: "text/plain", body };
+  }
+
+  get trouble(): Trouble | undefined {
+    return this.#renewal.trouble;
+  }
+
+  stop(): void {
+    this.#renewal.stop();
+  }
+}

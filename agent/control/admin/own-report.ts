@@ -1,0 +1,38 @@
+// Builds this agent's HostReport. It is loaded at the first question of a server.
+import { availableParallelism, loadavg } from "node:os";
+import type { AgentCertificate, AgentStatus } from "../../api/session/admin.ts";
+import {
+  type HostReport,
+  REPORT_CERTIFICATES_MAX,
+  REPORT_PROBLEMS_MAX,
+  REPORT_TEXT_CHARS_MAX,
+} from "../../api/session/host-report.ts";
+
+/** Cuts lists and texts to the bounds that the server enforces. */
+export function ownReport(
+  status: AgentStatus,
+  certificates: readonly AgentCertificate[],
+): HostReport {
+  const { backend, mode, isApplied, problem, missing = [], conflicts = [] } = status.redirect;
+  const problems = [
+    ...(problem === undefined ? [] : [problem]),
+    ...missing,
+    ...conflicts,
+    ...(status.troubles ?? []).map(({ found, next }) => `${found}; next: ${next}`),
+  ];
+  return {
+    uptimeSeconds: status.uptimeSeconds,
+    loadAverage: loadavg()[0] ?? 0,
+    cores: availableParallelism(),
+    residentBytes: process.memoryUsage.rss(),
+    openConnections: Math.max(0, status.openConnections),
+    threads: status.workers,
+    redirect: { backend, mode, isApplied },
+    problems: problems
+      .slice(0, REPORT_PROBLEMS_MAX)
+      .map((text) => text.slice(0, REPORT_TEXT_CHARS_MAX)),
+    certificates: certificates
+      .slice(0, REPORT_CERTIFICATES_MAX)
+      .map(({ identity, notAfterMs }) => ({ identity, notAfterMs })),
+  };
+}

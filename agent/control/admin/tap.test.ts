@@ -1,0 +1,27 @@
+import { expect, test } from "bun:test";
+import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
+import { WATCHES_MAX } from "../../api/session/watches.ts";
+import { SILENT_LOG } from "../../base/log.ts";
+import { WatchDesk } from "./tap.ts";
+
+test("an operator that holds all places gives way to others, down to an equal share", async () => {
+  const clock = new VirtualClock();
+  const calls = { earlier: [], lines: [], skipped: 0, isLogged: false };
+  const desk: WatchDesk = new WatchDesk({
+    ...{ clock, timers: clock, log: SILENT_LOG, unseenConnections: () => 0 },
+    threads: () => [{ send: (one) => void (one.type === "watch" && desk.heard(one.turn, calls)) }],
+  });
+  const fixed = { kind: "tap", direction: "inbound", filter: "true", workloads: [] };
+  /** Polls more watches than there are places, and returns how many were served. */
+  const served = async (holder: string): Promise<number> => {
+    let count = 0;
+    for (let i = 0; i <= WATCHES_MAX; i++) {
+      const watch = { ...fixed, id: `${holder}${i}`, holder, rate: 1, tail: 0, charsMax: 1 };
+      if ((await desk.read(watch)).ok) count++;
+    }
+    return count;
+  };
+  const counts = [];
+  for (const holder of ["ann", "bob", "ann", "cy", "ann", "bob"]) counts.push(await served(holder));
+  expect(counts).toEqual([8, 4, 4, 2, 3, 3]);
+});

@@ -1,0 +1,27 @@
+// A probe must ask the step's own app. That app may listen on any address of its host, and another program may have the same port number at
+// another one. So the host finds each port's addresses by the rule that its redirect will use (agent/redirect/port-conflicts.ts).
+import type { PendingStep } from "../../api/session/adoption.ts";
+import { selectorOf } from "../../policy/compile/workloads/workloads.ts";
+import { addressesOfApp, type HostSockets } from "../../redirect/port-conflicts.ts";
+
+const LOOPBACK = "127.0.0.1";
+const ADDRESSES_MAX = 8;
+
+/** For each port of the step, the addresses at which its app may listen, the most likely one first. */
+export function placesOf(
+  { address, ports, content }: Pick<PendingStep, "address" | "ports" | "content">,
+  host: Omit<HostSockets, "before">,
+): ReadonlyMap<number, readonly string[]> {
+  const { app } = content ?? {};
+  const addresses = [...new Set([address, ...host.addresses, LOOPBACK])];
+  const appAddress = app?.address === "loopback" ? LOOPBACK : address;
+  const at = (appPort: number): readonly string[] =>
+    app === undefined
+      ? addresses
+      : addressesOfApp(
+          selectorOf(app),
+          { appAddress, appPort, protocol: "tcp" },
+          { ...host, addresses, before: new Set() },
+        );
+  return new Map(ports.map(({ port }) => [port, at(port).slice(0, ADDRESSES_MAX)]));
+}

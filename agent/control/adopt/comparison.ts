@@ -1,0 +1,133 @@
+// Before = after: a set of checks, each a question whose answer is recorded before a step and compared after it.
+
+import { hostIdentity, spiffeIdOf } from "../../api/schema/spiffe.ts";
+import type { PendingStep, StepPort } from "../../api/session/adoption.ts";
+import { writeServerName } from "../../api/session/mesh-wire.ts";
+import { isLoopback } from "../../base/net/ip-text.ts";
+import type { Runner } from "../../os/process/exec.ts";
+import type { TrustRoots } from "../../pki/trust-bundle.ts";
+import type { HeldIdentity } from "../identity/identity-files.ts";
+import { isAnswer, probePort } from "./port-probe.ts";
+
+export interface Check {
+  /** For people: `port 5432 for default/app on web1`. */
+  readonly name: string;
+  before(): Promise<string>;
+  after(before: string): Promise<string>;
+}
+
+export class Comparison {
+  readonly #known: readonly (readonly [Check, before: string])[];
+  /** One line for each check: its answer, or why it is left out. */
+  readonly notes: readonly string[];
+
+  private constructor(known: readonly (readonly [Check, string])[], notes: readonly string[]) {
+    this.#known = known;
+    this.notes = notes;
+  }
+
+  /** Asks each check twice. A check that gets no answer, or two different ones, is left out. */
+  static async begin(checks: readonly Check[]): Promise<Comparison> {
+    const asked = await Promise.all(
+      checks.map(async (check) => {
+        const [first, second] = [await check.before(), await check.before()];
+        const isUsable = first === second && isAnswer(first);
+        const answers = first === second ? first : `${first}, then ${second}`;
+        const note = isUsable ? `${first}, as before` : `not verified: ${answers} before the step`;
+        return { check, first, isUsable, note: `${check.name}: ${note}` };
+      }),
+    );
+    return new Comparison(
+      asked.flatMap(({ check, first, isUsable }) => (isUsable ? [[check, first] as const] : [])),
+      asked.map(({ note }) => note),
+    );
+  }
+
+  get isEmpty(): boolean {
+    return this.#known.length === 0;
+  }
+
+  /** One line for each answer that differs. A check is asked up to three times, with `pause` in between, because one failure may be chance. */
+  async differences(pause: () => Promise<void>): Promise<readonly string[]> {
+    const lines = await Promise.all(
+      this.#known.map(async ([check, before]) => {
+        for (let tries = 1; ; tries++) {
+          const after = await check.after(before);
+          if (after === before) return [];
+          if (tries === 3) return [`${check.name}: ${before} before, ${after} after`];
+          await pause();
+        }
+      }),
+    );
+    return lines.flat();
+  }
+}
+
+/** The app itself, asked by its own host's agent at the first of `addresses` that answers. */
+export function appCheck({ port, kind }: StepPort, addresses: readonly string[]): Check {
+  let found: string | undefined;
+  return {
+    name: `port ${port}`,
+    before: async () => {
+      let answer = "no answer";
+      for (const address of found === undefined ? addresses : [found]) {
+        answer = await probePort({ address, port, kind });
+        if (!isAnswer(answer)) continue;
+        found = address;
+        break;
+      }
+      return answer;
+    },
+    after: (before) => probePort({ address: found ?? "", port, kind, before }),
+  };
+}
+
+export interface Caller {
+  readonly host: string;
+  readonly trust: TrustRoots;
+  identities(): readonly HeldIdentity[];
+}
+
+const noKey = (): Promise<string> => Promise.resolve("no answer (no certificate for that caller)");
+
+/** The step's probes that this host runs. An agent holds the keys of its own workloads only, so it probes as no other caller. */
+export function callerChecks(step: PendingStep, caller: Caller): readonly Check[] {
+  const { host, trust } = caller;
+  const { trustDomain } = trust;
+  const { namespace, name: workload } = step.workload;
+  return step.probes.flatMap(({ host: from, account, port }): readonly Check[] => {
+    const declared = step.ports.find((one) => one.port === port);
+    const [ofNamespace = "", serviceAccount = ""] = account?.split("/") ?? [];
+    const identity =
+      account === undefined
+        ? hostIdentity(trustDomain, host)
+        : spiffeIdOf({ trustDomain, namespace: ofNamespace, serviceAccount });
+    const own = caller.identities().find((held) => held.identity === identity);
+    if (from !== host || declared === undefined) return [];
+    const { address = step.address, kind } = declared;
+    if (isLoopback(address)) return []; // callers reach it only after the step
+    const name = `port ${port} for ${account ?? "the host"} on ${host}`;
+    if (own === undefined) return [{ name, before: noKey, after: noKey }];
+    const question = { address, port, kind };
+    const way = {
+      ...{ own, roots: trust.roots, peer: spiffeIdOf({ trustDomain, ...step.workload }) },
+      serverName: writeServerName({ port, service: declared.service, workload, namespace }),
+    };
+    return [
+      {
+        name,
+        before: () => probePort(question),
+        after: (before) => probePort({ ...question, way, before }),
+      },
+    ];
+  });
+}
+
+/** The kernel's choice of gateway and device. Open connections and the server's own route would hide a lost route to a caller. */
+export function routeCheck(address: string, runner: Runner): Check {
+  const ask = async (): Promise<string> => {
+    const { code, stdout } = await runner.run(["ip", "route", "get", address]);
+    return (code === 0 && /(?:via \S+ )?dev \S+/.exec(stdout)?.[0]) || "no route";
+  };
+  return { name: `the route to ${address}`, before: ask, after: ask };
+}

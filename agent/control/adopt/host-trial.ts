@@ -1,0 +1,205 @@
+// A step on the host that it changes: record the answers, arm the dead-man's switch, run the step, compare, then keep or undo it.
+// The host disarms before it reports `kept`, and the server keeps a step only on that report. So the server never keeps a step that the host has undone.
+import { undoAfterMs } from "../../api/session/adoption.ts";
+import { uidOf } from "../../os/host/host-facts.ts";
+import { listListening } from "../../os/host/listening.ts";
+import { hostRunner } from "../../os/process/exec.ts";
+import { changeAlone } from "../../redirect/lock.ts";
+import { holderPlaceOf } from "../../redirect/redirect-input.ts";
+import { arm } from "../../redirect/undo-arming.ts";
+import {
+  isPending,
+  leftMs,
+  move,
+  readRecords,
+  reread,
+  ruleOptionsOf,
+  type UndoRecord,
+} from "../../redirect/undo-records.ts";
+import { placesOf } from "./app-places.ts";
+import { appCheck, type Check, Comparison, callerChecks, routeCheck } from "./comparison.ts";
+import { type RedirectView, report, type StepDeps, StepOver, type StepRun } from "./step-run.ts";
+import { StepTraffic } from "./step-traffic.ts";
+
+const SWITCH_LOOK_MS = 200;
+const UNVERIFIED =
+  "no probe got an answer before the step, so only `meshctl adopt --confirm` keeps it";
+
+/** A reason to undo the step. */
+class StepFailed extends Error {
+  readonly notes: readonly string[];
+
+  constructor(notes: readonly string[]) {
+    super(notes.join("; "));
+    this.notes = notes;
+  }
+}
+
+const failIfAny = (notes: readonly string[]): void => {
+  if (notes.length > 0) throw new StepFailed(notes);
+};
+
+export class HostTrial {
+  readonly #run: StepRun;
+  readonly #deps: StepDeps;
+  #record: UndoRecord | undefined;
+  #problemBefore: string | undefined;
+  /** `armed`: versions with the step may run, and stay off the disk. */
+  state: "preparing" | "armed" | "kept" | "undone" = "preparing";
+
+  constructor(run: StepRun, deps: StepDeps) {
+    this.#run = run;
+    this.#deps = deps;
+  }
+
+  /** Resolves when the step is kept or undone on this host. Never rejects. */
+  async serve(): Promise<void> {
+    const { log, client } = this.#deps;
+    const { id } = this.#run.step;
+    try {
+      const notes = await this.#try();
+      await this.#keep();
+      log.info("kept a step of `meshctl adopt`", { id });
+      await this.#run.tell("kept", notes);
+    } catch (cause) {
+      if (this.state === "kept") return; // the server's next version decides
+      const notes = cause instanceof StepFailed ? cause.notes : [String(cause)];
+      const reasons = cause instanceof StepOver ? ["the server has ended the step"] : notes;
+      // The report does not wait for the undo, nor the undo for a server that may be unreachable.
+      const told = report(client, { id, event: "failed", notes: reasons });
+      await this.#undo().catch((error: unknown) =>
+        log.error("failed to undo a step; its watchdog will", { id, cause: String(error) }),
+      );
+      log.warn("undid a step of `meshctl adopt`", { id, reasons });
+      await told;
+    }
+  }
+
+  /** Resolves to the results of the probes if the step may be kept. */
+  async #try(): Promise<readonly string[]> {
+    const { redirect } = this.#deps;
+    const run = this.#run;
+    if (redirect?.status.isApplied !== true)
+      throw new StepFailed(["the host has no redirect rules: see `meshctl status --agent` there"]);
+    const [probes, hostState] = await Promise.all([
+      Comparison.begin(await this.#probes()),
+      Comparison.begin([
+        ...run.step.routes.map((address) => routeCheck(address, hostRunner())),
+        redirectCheck(redirect),
+      ]),
+    ]);
+    while (!(await run.tell("ready")).mayProceed) await run.pause(SWITCH_LOOK_MS * 2);
+    const traffic = new StepTraffic(run.step, this.#deps.series);
+    await this.#arm(redirect);
+    return await Promise.race([this.#watchSwitch(), this.#watch(probes, hostState, traffic)]);
+  }
+
+  /** Also tells the other hosts where to probe. */
+  async #probes(): Promise<readonly Check[]> {
+    const { step } = this.#run;
+    if (step.ports.length === 0) return [];
+    const listed = await listListening(hostRunner());
+    // Without the list the redirect cannot tell programs apart either.
+    const sockets = listed.ok ? listed.value : [];
+    const addresses = this.#deps.hostAddresses();
+    const found = placesOf(step, { sockets, addresses, owners: { uidOf } });
+    const ports = step.ports.map((one) => ({ ...one, address: found.get(one.port)?.[0] }));
+    const places = ports.map(({ port, address }) => ({ port, address }));
+    await this.#run.tell("ready", [], places);
+    const apps = ports.map((one) => appCheck(one, found.get(one.port) ?? []));
+    return [...apps, ...callerChecks({ ...step, ports }, this.#deps)];
+  }
+
+  async #arm({ settings, status }: RedirectView): Promise<void> {
+    const { stateDir } = this.#deps;
+    this.#problemBefore = status.problem;
+    await this.#deps.keep(); // the undo returns to the version on disk
+    // An earlier agent's step: this process has applied the rules of the version on disk since.
+    for (const old of readRecords(stateDir))
+      if (old.kind === "step" && isPending(old)) move(old, "undone");
+    const order = { back: ruleOptionsOf(settings), pid: process.pid };
+    const withinMs = undoAfterMs(this.#run.step);
+    const armed = await changeAlone(holderPlaceOf(settings), () =>
+      arm({ stateDir, uid: settings.agentUid, kind: "step", order, withinMs }, hostRunner()),
+    );
+    if (!armed.ok) throw new StepFailed([armed.error]);
+    this.#record = armed.value;
+    this.state = "armed";
+  }
+
+  /** Resolves when root has confirmed the step on this host, and rejects when the switch has fired. */
+  async #watchSwitch(): Promise<readonly string[]> {
+    while (this.state === "armed") {
+      const record = this.#record && reread(this.#deps.stateDir, this.#record);
+      if (record?.state === "kept") return ["confirmed by `meshctl redirect confirm`"];
+      if (record !== undefined && leftMs(record) === 0)
+        throw new StepFailed(["the step was not confirmed in time"]);
+      if (record?.state !== "armed") throw new StepFailed(["undone by root on the host"]);
+      await this.#run.pause(SWITCH_LOOK_MS);
+    }
+    return [];
+  }
+
+  async #watch(
+    probes: Comparison,
+    hostState: Comparison,
+    traffic: StepTraffic,
+  ): Promise<readonly string[]> {
+    const run = this.#run;
+    const { clock } = this.#deps;
+    await run.tell("armed");
+    await run.until(() => run.step.phase !== "preparing");
+    const isUnverified = run.step.ports.length > 0 && probes.isEmpty;
+    await run.tell("applied", isUnverified ? [...probes.notes, UNVERIFIED] : []);
+    const check = async (comparisons: readonly Comparison[]): Promise<void> => {
+      const found = await Promise.all(comparisons.map((one) => one.differences(run.pause)));
+      const troubles = traffic.troubles();
+      if (!run.step.isConfirmed)
+        failIfAny([...found.flat(), ...(run.step.ignoresTraffic ? [] : troubles)]);
+    };
+    const untilMs = clock.nowMs() + run.step.watchMs;
+    // Apps are probed twice only, because some count connections that do not log in.
+    await check([probes, hostState]);
+    while (clock.nowMs() < untilMs && !run.step.isConfirmed && this.state === "armed") {
+      await run.pause();
+      await check(clock.nowMs() < untilMs ? [hostState] : [probes, hostState]);
+    }
+    while (this.state === "armed") {
+      const mayAsk = run.step.isConfirmed || !isUnverified;
+      if (mayAsk && (await run.tell("passed")).mayProceed) break;
+      await run.pause();
+      await check([hostState]);
+    }
+    if (run.step.isConfirmed) return [];
+    return [...probes.notes, `${traffic.calls} calls passed through the agent, probes included`];
+  }
+
+  async #keep(): Promise<void> {
+    const record = this.#record && reread(this.#deps.stateDir, this.#record);
+    const isInTime = record?.state === "armed" && leftMs(record) > 0;
+    const kept = isInTime ? move(record, "kept") : record;
+    if (kept?.state !== "kept") throw new StepFailed(["the step was not confirmed in time"]);
+    this.state = "kept";
+    await this.#deps.keep();
+  }
+
+  async #undo(): Promise<void> {
+    this.state = "undone";
+    this.#run.isOver = true;
+    const isBack = await this.#deps.fallBack();
+    const record = this.#record && reread(this.#deps.stateDir, this.#record);
+    // If the agent could not restore the rules, the watchdog tries until it succeeds.
+    const isRestored = isBack && this.#deps.redirect?.status.problem === this.#problemBefore;
+    if (record?.state === "armed") move(record, isRestored ? "undone" : "undoing");
+  }
+}
+
+/** A new problem means that the step's rules are not as the step describes them. */
+function redirectCheck(redirect: RedirectView): Check {
+  const ask = (): Promise<string> => {
+    const { problem, missing = [], conflicts = [] } = redirect.status;
+    const found = [...(problem === undefined ? [] : [problem]), ...missing, ...conflicts];
+    return Promise.resolve(found.join("; ") || "as planned");
+  };
+  return { name: "the redirect", before: ask, after: ask };
+}

@@ -1,0 +1,94 @@
+// What the parts of a step share: a host's dependencies, and the run of one step with its reports to the server.
+import type { AgentStatus } from "../../api/session/admin.ts";
+import {
+  NOTE_CHARS_MAX,
+  NOTES_MAX,
+  type PendingStep,
+  STEP_REPORT_PATH,
+  type StepReport,
+  type StepReportAnswer,
+} from "../../api/session/adoption.ts";
+import type { Clock, Timers } from "../../base/clock.ts";
+import type { Log } from "../../base/log.ts";
+import type { TableView } from "../../observe/metrics/prometheus.ts";
+import type { TrustRoots } from "../../pki/trust-bundle.ts";
+import type { RedirectSettings } from "../../redirect/redirect-input.ts";
+import type { ServerClient } from "../client/server-client.ts";
+import type { HeldIdentity } from "../identity/identity-files.ts";
+
+export interface RedirectView {
+  readonly settings: RedirectSettings;
+  readonly status: AgentStatus["redirect"];
+}
+
+export interface StepDeps {
+  readonly host: string;
+  readonly stateDir: string;
+  readonly trust: TrustRoots;
+  /** Opens a new connection for each request, so an answer proves that the server is reachable now. */
+  readonly client: ServerClient;
+  readonly clock: Clock;
+  readonly timers: Timers;
+  readonly log: Log;
+  readonly redirect?: RedirectView | undefined;
+  identities(): readonly HeldIdentity[];
+  hostAddresses(): readonly string[];
+  series(): readonly TableView[];
+  /** Writes the running version to disk, and resolves when it is there. */
+  keep(): Promise<void>;
+  /** Returns to the last version without a pending step. False: this agent is stopping, and changes no rules any more. */
+  fallBack(): Promise<boolean>;
+}
+
+/** Between two tries of a check or a report. */
+export const PAUSE_MS = 1_000;
+const LOOK_EVERY_MS = 100;
+
+/** Ends a run whose step is over. */
+export class StepOver extends Error {}
+
+export class StepRun {
+  /** As the server sent it last. */
+  step: PendingStep;
+  isOver = false;
+  readonly #deps: StepDeps;
+
+  constructor(step: PendingStep, deps: StepDeps) {
+    this.step = step;
+    this.#deps = deps;
+  }
+
+  /** Rejects with StepOver if the step has ended meanwhile. */
+  readonly pause = async (ms = PAUSE_MS): Promise<void> => {
+    await new Promise<void>((resolve) => this.#deps.timers.after(ms, resolve));
+    if (this.isOver) throw new StepOver();
+  };
+
+  async until(isDone: () => boolean): Promise<void> {
+    while (!isDone()) await this.pause(LOOK_EVERY_MS);
+  }
+
+  /** Repeats the report until the server has answered it. */
+  async tell(
+    event: StepReport["event"],
+    notes: readonly string[] = [],
+    places?: StepReport["places"],
+  ): Promise<StepReportAnswer> {
+    for (;;) {
+      const answer = await report(this.#deps.client, { id: this.step.id, event, notes, places });
+      if (this.isOver || answer?.phase === "undone") throw new StepOver();
+      if (answer !== undefined) return answer;
+      await this.pause();
+    }
+  }
+}
+
+/** Undefined: no server answered. */
+export async function report(
+  client: ServerClient,
+  { notes, ...rest }: StepReport,
+): Promise<StepReportAnswer | undefined> {
+  const bounded = notes.slice(0, NOTES_MAX).map((note) => note.slice(0, NOTE_CHARS_MAX));
+  const answer = await client.post(STEP_REPORT_PATH, { ...rest, notes: bounded });
+  return answer.ok ? (answer.value as StepReportAnswer) : undefined;
+}

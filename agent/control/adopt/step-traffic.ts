@@ -1,0 +1,89 @@
+// Judges a step by the calls of real callers, from the agent's counters. This covers callers without an agent, which no probe can stand for.
+import type { PendingStep } from "../../api/session/adoption.ts";
+import { type EdgeSample, UNKNOWN } from "../../api/session/edges.ts";
+import { EdgeSummary } from "../../observe/metrics/edges.ts";
+import type { TableView } from "../../observe/metrics/prometheus.ts";
+import type { SeriesAnnouncement } from "../../observe/metrics/series.ts";
+
+/** One caller's failures undo a step when there are this many, and they are most of its calls. */
+const FAILURES_MIN = 3;
+
+export class StepTraffic {
+  readonly #step: PendingStep;
+  readonly #series: () => readonly TableView[];
+  readonly #summary = new EdgeSummary();
+  readonly #edges = new Map<string, { calls: number; failures: number }>();
+  readonly #deniedBefore: number;
+  #deniedConnections = 0;
+
+  /** Counts from now on. */
+  constructor(step: PendingStep, series: () => readonly TableView[]) {
+    this.#step = step;
+    this.#series = series;
+    this.#summary.take(series());
+    this.#deniedBefore = this.#deniedOthers();
+  }
+
+  /** Calls so far. */
+  get calls(): number {
+    return [...this.#edges.values()].reduce((sum, { calls }) => sum + calls, 0);
+  }
+
+  /** One line for each sign that callers fare worse than before the step. */
+  troubles(): readonly string[] {
+    for (const edge of this.#summary.take(this.#series()).edges)
+      if (this.#isOfStep(edge)) this.#count(edge);
+    const denied = this.#deniedConnections + this.#deniedOthers() - this.#deniedBefore;
+    const refusal = `the policy refused ${denied} calls that were served before: the agent's log names the callers`;
+    const failing = [...this.#edges].filter(
+      ([, { calls, failures }]) => failures >= FAILURES_MIN && failures * 2 > calls,
+    );
+    return [
+      ...(denied > 0 ? [refusal] : []),
+      ...failing.map(
+        ([name, { calls, failures }]) => `${failures} of ${calls} calls ${name} failed`,
+      ),
+    ];
+  }
+
+  #isOfStep({ reporter, source, destination, service }: EdgeSample): boolean {
+    const { workload, services, isNewCaller } = this.#step;
+    const end = reporter === "destination" ? destination : source;
+    if (end.workload !== workload.name || end.namespace !== workload.namespace) return false;
+    return reporter === "destination"
+      ? services.includes(service.split(".")[0] ?? "")
+      : isNewCaller;
+  }
+
+  #count(edge: EdgeSample): void {
+    const caller =
+      edge.source.workload === UNKNOWN ? "callers without a name" : edge.source.workload;
+    const name = `from ${caller} to ${edge.service}`;
+    const counts = this.#edges.get(name) ?? { calls: 0, failures: 0 };
+    this.#edges.set(name, counts);
+    counts.calls += edge.requests + edge.opened;
+    counts.failures += edge.broken;
+    // Probes arrive by mTLS and compare the app's answers themselves. A 403 or 500 may be its normal answer to them.
+    const mayBeProbe = edge.reporter === "destination" && edge.security === "mutual_tls";
+    for (const { status, flags, count } of edge.answers) {
+      const isBad = status === 403 || status >= 500;
+      if (edge.protocol !== "http") this.#deniedConnections += count;
+      else if (isBad && (flags !== "-" || !mayBeProbe)) counts.failures += count;
+    }
+  }
+
+  /** Requests and datagrams that a policy refused. Datagrams are counted for the whole host. */
+  #deniedOthers(): number {
+    const { ports, hasUdp } = this.#step;
+    const counts = ({ name, labels }: SeriesAnnouncement): boolean =>
+      name === "ironmesh_requests_denied_total"
+        ? ports.some(({ port }) => `${port}` === labels["port"])
+        : hasUdp && name === "ironmesh_udp_dropped_total" && labels["reason"] === "denied";
+    let sum = 0;
+    for (const { memory, series } of this.#series()) {
+      const cells = new Float64Array(memory);
+      for (const one of series) if (counts(one)) sum += cells[one.index] ?? 0;
+    }
+    return sum;
+  }
+}

@@ -1,0 +1,126 @@
+// This agent's part in the steps of `meshctl adopt --apply`. Loaded when the first step arrives.
+// A pending step is never written to disk, on any host. A restart or a reboot therefore begins without it.
+import { type PendingStep, undoAfterMs } from "../../api/session/adoption.ts";
+import type { Timer } from "../../base/clock.ts";
+import { Comparison, callerChecks } from "./comparison.ts";
+import { HostTrial } from "./host-trial.ts";
+import { report, type StepDeps, StepOver, StepRun } from "./step-run.ts";
+
+/** `pending`: run the version, and keep it off the disk. */
+export type StepVerdict = "settled" | "pending" | { readonly refusal: string };
+
+const NOT_ARMED = "this host has undone the step, or its agent has restarted since the step began";
+const OVERDUE = "the step is overdue, and the server has not undone it: check the server's store";
+
+export class Steps {
+  readonly #deps: StepDeps;
+  #run: StepRun | undefined;
+  #trial: HostTrial | undefined;
+  /** Ends another host's step here if the server falls silent. */
+  #deadline: Timer | undefined;
+  /** When this agent first saw the step in preparation. The server's time for it begins later. */
+  #preparingAtMs: number | undefined;
+  /** The step whose deadline has passed here. A server that cannot write to its store keeps sending it. */
+  #overdueId: string | undefined;
+
+  constructor(deps: StepDeps) {
+    this.#deps = deps;
+  }
+
+  /** Call before a version with this step runs. */
+  judge(step: PendingStep): StepVerdict {
+    if (step.phase === "preparing") return "settled"; // it changes no resource yet
+    if (step.id === this.#overdueId) return { refusal: OVERDUE };
+    if (step.host !== this.#deps.host) return "pending";
+    const state = this.#run?.step.id === step.id ? this.#trial?.state : undefined;
+    if (state === "armed") return "pending";
+    if (state === "kept") return "settled";
+    void report(this.#deps.client, { id: step.id, event: "failed", notes: [NOT_ARMED] });
+    return { refusal: NOT_ARMED };
+  }
+
+  /** Call when a version is served, with its step if it has one. */
+  follow(step: PendingStep | undefined): void {
+    if (step?.id !== this.#run?.step.id) this.stop();
+    if (step === undefined) return;
+    const run = this.#run ?? new StepRun(step, this.#deps);
+    run.step = step;
+    if (run !== this.#run) this.#begin(run);
+    if (step.host === this.#deps.host || step.phase === "preparing") return;
+    if (this.#deadline === undefined) this.#start(this.#keepTime(run));
+  }
+
+  stop(): void {
+    if (this.#run !== undefined) this.#run.isOver = true;
+    this.#deadline?.cancel();
+    this.#run = this.#trial = this.#deadline = this.#preparingAtMs = undefined;
+  }
+
+  #begin(run: StepRun): void {
+    const { step } = run;
+    this.#run = run;
+    if (step.phase !== "preparing") return; // too late to record the answers before the step
+    this.#preparingAtMs = this.#deps.clock.nowMs();
+    if (step.host === this.#deps.host) {
+      this.#trial = new HostTrial(run, this.#deps);
+      void this.#trial.serve();
+    } else if (step.probes.some(({ host }) => host === this.#deps.host))
+      this.#start(this.#probe(run));
+  }
+
+  #start(task: Promise<void>): void {
+    task.catch((cause: unknown) => {
+      if (!(cause instanceof StepOver))
+        this.#deps.log.error("failed to follow a step: this is a bug", { cause: String(cause) });
+    });
+  }
+
+  /**
+   * Undoes another host's step at the server's deadline, because this host would otherwise keep dialling an agent that has undone it. A version may
+   * arrive late and clocks may differ, so the agent asks for the remaining time, and counts it from the moment of its question.
+   */
+  async #keepTime(run: StepRun): Promise<void> {
+    const { clock, client } = this.#deps;
+    const { id, withinMs, content } = run.step;
+    const fullMs = undoAfterMs(run.step);
+    if (content === undefined) return this.#undoIn(fullMs, id); // an older server cannot be asked
+    const knownMs = (this.#preparingAtMs ?? Number.NEGATIVE_INFINITY) + fullMs - clock.nowMs();
+    this.#undoIn(Math.max(knownMs, withinMs - fullMs), undefined);
+    for (;;) {
+      const askedAtMs = clock.nowMs();
+      const answer = await report(client, { id, event: "running", notes: [] });
+      if (run.isOver) return;
+      if (answer?.leftMs !== undefined)
+        return this.#undoIn(askedAtMs + Math.min(answer.leftMs, fullMs) - clock.nowMs(), id);
+      await run.pause();
+    }
+  }
+
+  /** `overdueId`: undefined while the deadline is a guess, so that the server may send the step again. */
+  #undoIn(afterMs: number, overdueId: string | undefined): void {
+    this.#deadline?.cancel();
+    this.#deadline = this.#deps.timers.after(Math.max(0, afterMs), () => {
+      const id = this.#run?.step.id;
+      this.#overdueId = overdueId;
+      this.stop();
+      this.#deps.log.warn("the server did not end a step in time; running without it", { id });
+      void this.#deps.fallBack();
+    });
+  }
+
+  /** Probes another host's step as its callers on this host. */
+  async #probe(run: StepRun): Promise<void> {
+    await run.until(() => run.step.isLocating !== true);
+    if (run.step.phase !== "preparing") return; // the step has begun without this host
+    const probes = await Comparison.begin(callerChecks(run.step, this.#deps));
+    await run.tell("ready");
+    await run.until(() => run.step.phase === "watching");
+    const untilMs = this.#deps.clock.nowMs() + run.step.watchMs;
+    let found = await probes.differences(run.pause);
+    if (found.length === 0) {
+      await run.until(() => this.#deps.clock.nowMs() >= untilMs);
+      found = await probes.differences(run.pause);
+    }
+    await (found.length > 0 ? run.tell("failed", found) : run.tell("passed", probes.notes));
+  }
+}

@@ -1,0 +1,44 @@
+import { expect, test } from "bun:test";
+import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
+import { ADDRESSES_MAX } from "../../api/session/session.ts";
+import { SILENT_LOG } from "../../base/log.ts";
+import { err, ok } from "../../base/result.ts";
+import { LOOK_EVERY_MS, OwnAddresses } from "./own-addresses.ts";
+
+test("the agent calls the server once from each address, and soon again if the server was away", async () => {
+  const clock = new VirtualClock();
+  const all = ["10.0.0.1", "fd00::1"];
+  const calls: string[] = [];
+  let isAway = true;
+  const own = new OwnAddresses({
+    ...{ timers: clock, log: SILENT_LOG, hostAddresses: () => all, taken: () => [] },
+    clientFrom: (address) => ({
+      post: async () => {
+        calls.push(address);
+        return isAway ? err({ is: "unreachable", reason: "away" } as const) : ok({});
+      },
+    }),
+  });
+  const look = async (): Promise<string[]> => {
+    clock.pass(LOOK_EVERY_MS);
+    for (let turn = 0; turn < 30; turn++) await Promise.resolve();
+    return calls.splice(0);
+  };
+  own.start();
+  expect([await look(), await look()]).toEqual([all, all]);
+  isAway = false;
+  expect([await look(), await look()]).toEqual([all, []]);
+});
+
+test("a host with more addresses than the server takes reports the first of them", async () => {
+  const clock = new VirtualClock();
+  const all = Array.from({ length: ADDRESSES_MAX + 1 }, (_, i) => `10.0.0.${i + 1}`);
+  const bodies: unknown[] = [];
+  const post = async (_path: string, body: unknown) => ok(bodies.push(body));
+  new OwnAddresses({
+    ...{ timers: clock, log: SILENT_LOG, hostAddresses: () => all, taken: () => [] },
+    clientFrom: () => ({ post }),
+  }).start();
+  clock.pass(LOOK_EVERY_MS);
+  expect(bodies[0]).toEqual({ addresses: all.slice(0, -1), taken: [] });
+});

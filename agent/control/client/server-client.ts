@@ -1,0 +1,142 @@
+// Single requests to the config server over HTTPS: bounded in time and size, refusals as values.
+import type { ApiError } from "../../api/session/session.ts";
+import { err, ok, type Result } from "../../base/result.ts";
+import type { ServerTlsOptions } from "./server-tls.ts";
+
+export const REQUEST_TIMEOUT_MS = 10_000;
+export const ANSWER_BYTES_MAX = 4_194_304;
+
+export type RequestFailure =
+  /** The server answered and said no; see ApiError. */
+  | {
+      readonly is: "refused";
+      readonly status: number;
+      readonly code: string;
+      readonly message: string;
+      readonly next?: string;
+    }
+  /** The server answered 429: not before that time. */
+  | { readonly is: "too_soon"; readonly reason: string; readonly retryAfterMs: number }
+  /** No answer that counts: connect, TLS, timeout, or not of the form agreed on. `isBusy`: it was a timeout. */
+  | { readonly is: "unreachable"; readonly reason: string; readonly isBusy?: true };
+
+export interface ServerClient {
+  post(path: string, body: unknown): Promise<Result<unknown, RequestFailure>>;
+}
+
+/** A server that names no time, and the longest that is believed. */
+const RETRY_AFTER_SECONDS = 10;
+const RETRY_AFTER_SECONDS_MAX = 3_600;
+
+export interface ClientConfig {
+  readonly servers: readonly string[];
+  /** Of this host; default: the kernel's choice. */
+  readonly localAddress?: string | undefined;
+}
+
+/** Tries the servers in turn; a refusal is final, silence is not. */
+export class HttpsServerClient implements ServerClient {
+  readonly #config: ClientConfig;
+  readonly #tls: () => ServerTlsOptions;
+
+  constructor(config: ClientConfig, deps: { tls(): ServerTlsOptions }) {
+    this.#config = config;
+    this.#tls = deps.tls;
+  }
+
+  async post(path: string, body: unknown): Promise<Result<unknown, RequestFailure>> {
+    const reasons: string[] = [];
+    const { servers, localAddress } = this.#config;
+    for (const server of servers) {
+      const answer = await postJson(new URL(path, server), body, { ...this.#tls(), localAddress });
+      if (answer.ok || answer.error.is !== "unreachable") return answer;
+      reasons.push(`${server}: ${answer.error.reason}`);
+    }
+    return err({ is: "unreachable", reason: reasons.join("; ") });
+  }
+}
+
+export async function postJson(
+  url: URL,
+  body: unknown,
+  tls: ServerTlsOptions & {
+    readonly localAddress?: string | undefined;
+    readonly signal?: AbortSignal;
+  },
+): Promise<Result<unknown, RequestFailure>> {
+  const { request } = await import("node:https"); // Renewals are rare: an agent's start does not pay for it.
+  const text = JSON.stringify(body);
+  return new Promise((resolve) => {
+    const fail = (reason: string, isBusy = false): void =>
+      resolve(err({ is: "unreachable", reason, ...(isBusy ? { isBusy } : {}) }));
+    const sent = request(
+      url,
+      {
+        ...tls,
+        method: "POST",
+        agent: false,
+        headers: { "content-type": "application/json", "content-length": Buffer.byteLength(text) },
+      },
+      (answer) => {
+        const parts: Buffer[] = [];
+        let bytes = 0;
+        answer.on("data", (part: Buffer) => {
+          bytes += part.length;
+          if (bytes > ANSWER_BYTES_MAX) {
+            sent.destroy();
+            fail(`the answer is larger than ${ANSWER_BYTES_MAX} bytes`);
+          } else parts.push(part);
+        });
+        answer.on("end", () =>
+          resolve(
+            answer.statusCode === 429
+              ? err(tooSoon(answer.headers["retry-after"]))
+              : readAnswer(answer.statusCode ?? 0, Buffer.concat(parts)),
+          ),
+        );
+        answer.on("error", (error) => fail(error.message));
+      },
+    );
+    const deadline = setTimeout(() => {
+      fail(`no answer within ${REQUEST_TIMEOUT_MS} ms`, true);
+      sent.destroy();
+    }, REQUEST_TIMEOUT_MS);
+    sent.on("close", () => clearTimeout(deadline));
+    sent.on("error", (error: NodeJS.ErrnoException) =>
+      fail(error.message || error.code || "failed"),
+    );
+    sent.end(text);
+  });
+}
+
+/** RFC 9110 10.2.3; our servers write seconds. */
+function tooSoon(retryAfter: string | undefined): RequestFailure {
+  const asked = /^\d{1,9}$/.test(retryAfter ?? "") ? Number(retryAfter) : RETRY_AFTER_SECONDS;
+  const seconds = Math.min(RETRY_AFTER_SECONDS_MAX, Math.max(1, asked));
+  const reason = `the server was asked too often: again in ${seconds} s`;
+  return { is: "too_soon", reason, retryAfterMs: seconds * 1_000 };
+}
+
+function readAnswer(status: number, bytes: Buffer): Result<unknown, RequestFailure> {
+  let value: unknown;
+  try {
+    value = JSON.parse(bytes.toString("utf8"));
+  } catch {
+    return err({
+      is: "unreachable",
+      reason: `status ${status} with a body that is not JSON: is this a config server?`,
+    });
+  }
+  if (status >= 200 && status < 300) return ok(value);
+  const error = (value as Partial<ApiError> | null)?.error;
+  if (status >= 500 || error === undefined)
+    return err({ is: "unreachable", reason: `status ${status}` });
+  const { code, message, next } = error;
+  return err({
+    is: "refused",
+    status,
+    code: String(code),
+    message: String(message),
+    ...(next === undefined ? {} : { next }),
+  });
+}

@@ -1,0 +1,389 @@
+// Which version this agent runs: units and manifests in, compiled snapshots out.
+//
+//   none --accept--> running(N) --accept(M >= N, or a higher epoch)--> running(M)
+//                        ^------- refuse: the compiler found errors, a lower version, a unit is missing; N stays
+//
+// The last good version is on disk before long and is what an agent begins with. Sockets and signatures are server-session's.
+import type { PendingStep } from "../../api/session/adoption.ts";
+import type { Manifest, SignedManifest, Unit } from "../../api/session/session.ts";
+import type { Log } from "../../base/log.ts";
+import { err, ok, type Result } from "../../base/result.ts";
+import type { Compiled, CompileInput } from "../../policy/compile/compile.ts";
+import { PortBook, SlotBook } from "../../policy/compile/inputs/allocators.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
+import {
+  type CompiledSources,
+  hashOfManifest,
+  type SnapshotStore,
+  type Sources,
+} from "./snapshot-store.ts";
+import { type HeldUnits, heldUnit, openSources } from "./unit-cache.ts";
+import { changeBetween, KeptManifest } from "./unit-list.ts";
+import {
+  ABANDONED,
+  type ApartCompiler,
+  compileVersion,
+  PACKED_FROM_SERVICES,
+  type VersionChange,
+} from "./version-compiler.ts";
+import { portsOf, type RunningVersion, unitsIn, VersionWriter } from "./version-writer.ts";
+
+export interface Position {
+  readonly epoch: number;
+  readonly version: number;
+}
+
+/** Why a version was not taken. `unit_missing`: ask for all again; the others go to the server as they are. */
+export type VersionRefusal =
+  | { readonly is: "unit_missing"; readonly count: number }
+  | { readonly is: "refused"; readonly reasons: readonly string[] };
+
+export interface ConfigPlaneConfig {
+  readonly host: string;
+  /** Shared slots that compile() may hand out: [first, capacity). */
+  readonly slotFirst: number;
+  readonly slotCapacity: number;
+  /** Default: PACKED_FROM_SERVICES. */
+  readonly packsFromServices?: number | undefined;
+}
+
+export interface ConfigPlaneDeps {
+  readonly store: SnapshotStore;
+  /** The compiler; see loadCompiler for the one that costs nothing until it is needed. */
+  compile(input: CompileInput): Promise<Compiled> | Compiled;
+  /** For whole compiles of large versions. */
+  readonly apart?: ApartCompiler | undefined;
+  /** This host's own addresses, asked at each compilation. */
+  hostAddresses(): readonly string[];
+  /** Zeroes slots that change hands, before the snapshot that uses them goes live. */
+  clearSlots(slots: readonly number[]): void;
+  /** Resolves when it is served; then the server is told. */
+  onSnapshot(snapshot: Snapshot): Promise<void> | void;
+  /** Absent: versions with a pending step of `meshctl adopt` are refused. */
+  readonly steps?: StepGate | undefined;
+  readonly log: Log;
+}
+
+export interface StepGate {
+  /** `pending`: the version runs, and stays off the disk until keep(). */
+  judge(step: PendingStep): Promise<"settled" | "pending" | { readonly refusal: string }>;
+  /** Called when a version from the server is served. */
+  follow(step: PendingStep | undefined): void;
+}
+
+/** Keeps the compiler and all it needs out of an agent's start. */
+export async function loadCompiler(input: CompileInput): Promise<Compiled> {
+  return (await import("../../policy/compile/compile.ts")).compile(input);
+}
+
+type FindUnit = (hash: string) => Unit | undefined;
+
+export class ConfigPlane {
+  readonly #config: ConfigPlaneConfig;
+  readonly #deps: ConfigPlaneDeps;
+  #slots: SlotBook;
+  #ports = new PortBook();
+  #running: RunningVersion | undefined;
+  /** Unpacked, and kept only while a caller holds them. */
+  readonly #sources = new WeakMap<RunningVersion, WeakRef<Sources>>();
+  #snapshot: Snapshot | undefined;
+  /** From bootCompiled() to bootSources(). */
+  #booted: Pick<CompiledSources, "manifestHash" | "packed"> | undefined;
+  readonly #writer: VersionWriter;
+  /** The last version without a pending step. */
+  #settled: RunningVersion | undefined;
+  /** Stores the running version; undefined: it has no pending step. */
+  #settle: (() => void) | undefined;
+  /** Versions are judged one after the other, whichever connection they came by. */
+  #turn: Promise<unknown> = Promise.resolve();
+
+  constructor(config: ConfigPlaneConfig, deps: ConfigPlaneDeps) {
+    this.#config = config;
+    this.#deps = deps;
+    this.#slots = new SlotBook(config.slotFirst, config.slotCapacity);
+    this.#writer = new VersionWriter(deps);
+  }
+
+  get snapshot(): Snapshot | undefined {
+    return this.#snapshot;
+  }
+
+  /** Of the running version, for old processes. Each version has a new object. */
+  get sources(): Sources | undefined {
+    const version = this.#running;
+    if (version === undefined) return undefined;
+    const known = this.#sources.get(version)?.deref();
+    const sources = known ?? { manifest: version.manifest.signed, units: unitsIn(version) };
+    this.#sources.set(version, new WeakRef(sources));
+    return sources;
+  }
+
+  /** Those of packed services too, which it unpacks for that. */
+  get slotKeys(): SlotBook["entries"] {
+    const opened = this.#running === undefined ? [] : openSources(this.#running.held);
+    return [...this.#slots.entries, ...opened.flatMap(({ slots }) => slots)];
+  }
+
+  /** In an old process: runs the serving agent's version, also a lower one, and never stores it. */
+  follow({ manifest: signed, units }: Sources): Promise<Result<Position, VersionRefusal>> {
+    return this.#inTurn(async () => {
+      this.#deps.apart?.resume();
+      // The manifest does not decide it: an undone step keeps its manifest with newer units.
+      if (this.unitHashes.join() === units.map(({ hash }) => hash).join()) return ok(this.position);
+      const byHash = new Map(units.map((unit) => [unit.hash, unit]));
+      const manifest = { ...(JSON.parse(signed.payload) as Manifest), units: [...byHash.keys()] };
+      const change = this.#changeTo(manifest, (hash) => byHash.get(hash));
+      const payload = JSON.stringify(manifest);
+      return change.ok ? this.#run(change.value, { ...signed, payload }, true) : change;
+    });
+  }
+
+  /** What this agent runs, as the hello message states it. */
+  get position(): Position {
+    const { epoch, version } = this.#snapshot ?? { epoch: 0, version: 0 };
+    return { epoch, version };
+  }
+
+  /** Hashes of the running version's units, in its order. */
+  get unitHashes(): readonly string[] {
+    return this.#running?.manifest.parsed.units ?? [];
+  }
+
+  unit(hash: string): Unit | undefined {
+    return this.#running && heldUnit(this.#running.held, hash);
+  }
+
+  /** First half of the start: serve the last good snapshot. True: there was one. */
+  async bootCompiled(): Promise<boolean> {
+    const stored = await this.#deps.store.loadCompiled();
+    if (stored === undefined || stored.snapshot.host.name !== this.#config.host) {
+      this.#ports = new PortBook(await this.#deps.store.loadPorts());
+      return false;
+    }
+    const { snapshot } = stored;
+    this.#slots = new SlotBook(this.#config.slotFirst, this.#config.slotCapacity, stored.slots);
+    this.#ports = new PortBook(
+      snapshot.workloads.map(({ namespace, name, outboundPort }) => [
+        `${namespace}/${name}`,
+        outboundPort,
+      ]),
+    );
+    this.#snapshot = snapshot;
+    this.#booted = { manifestHash: stored.manifestHash, packed: stored.packed };
+    await this.#deps.onSnapshot(snapshot);
+    const { epoch, version } = snapshot;
+    this.#deps.log.info("serving the last good version from disk", { epoch, version });
+    return true;
+  }
+
+  /** Second half, off the path to the first request: the sources, compiled if the snapshot on disk was not made of them. */
+  bootSources(): Promise<void> {
+    return this.#inTurn(() => this.#readSources());
+  }
+
+  async #readSources(): Promise<void> {
+    const sources = await this.#deps.store.loadSources();
+    if (sources === undefined) return;
+    const manifest = JSON.parse(sources.manifest.payload) as Manifest;
+    if (manifest.host !== this.#config.host || isLower(manifest, this.position)) return;
+    const byHash = new Map(sources.units.map((unit) => [unit.hash, unit]));
+    if (this.#resume(sources.manifest, manifest, byHash)) return;
+    const change = this.#changeTo(manifest, (hash) => byHash.get(hash));
+    const accepted = change.ok ? await this.#run(change.value, sources.manifest) : change;
+    if (!accepted.ok && !isAbandoned(accepted.error)) {
+      this.#deps.log.error("the stored version does not compile; waiting for the server", {
+        version: manifest.version,
+        reasons: reasonsOf(accepted.error),
+      });
+    }
+  }
+
+  /** True: the snapshot from disk was made of these sources, so it is the running version. */
+  #resume(signed: SignedManifest, parsed: Manifest, units: ReadonlyMap<string, Unit>): boolean {
+    const { manifestHash, packed } = this.#booted ?? {};
+    const snapshot = this.#snapshot;
+    this.#booted = undefined;
+    if (snapshot === undefined || manifestHash !== hashOfManifest(signed)) return false;
+    const manifest = new KeptManifest(signed, parsed);
+    const core = packed?.core.map((hash) => [hash, units.get(hash) as Unit] as const);
+    const held: HeldUnits = { core: core ? new Map(core) : units, parts: packed?.parts };
+    this.#slots.forget(
+      this.#slots.entries.slice(packed?.coreSlots ?? Infinity).map(([key]) => key),
+    );
+    this.#running = { manifest, held, snapshot, slots: this.#slots.entries };
+    this.#settled = this.#running;
+    this.#writer.resume(this.#running, manifestHash);
+    return true;
+  }
+
+  /** `arrived`: units that came with this manifest; the running version's are known. The manifest's signature, host and
+   *  origin have been checked. */
+  accept(
+    manifest: Manifest,
+    signed: SignedManifest,
+    arrived: ReadonlyMap<string, Unit>,
+  ): Promise<Result<Position, VersionRefusal>> {
+    return this.#inTurn(() => this.#judge(manifest, signed, arrived));
+  }
+
+  #inTurn<T>(task: () => Promise<T>): Promise<T> {
+    const done = this.#turn.then(task);
+    this.#turn = done.catch(() => undefined); // Its caller is told; the next one's turn comes all the same.
+    return done;
+  }
+
+  async #judge(
+    manifest: Manifest,
+    signed: SignedManifest,
+    arrived: ReadonlyMap<string, Unit>,
+  ): Promise<Result<Position, VersionRefusal>> {
+    const running = this.position;
+    if (isLower(manifest, running)) {
+      const reason = `version ${manifest.epoch}.${manifest.version} is lower than ${running.epoch}.${running.version}, which runs: if the server was restored from a copy, start it once with --new-epoch`;
+      return err({ is: "refused", reasons: [reason] });
+    }
+    const change = this.#changeTo(manifest, (hash) => arrived.get(hash) ?? this.unit(hash));
+    if (!change.ok) return change;
+    const { steps } = this.#deps;
+    const step = stepIn(change.value);
+    const verdict = step === undefined ? "settled" : await steps?.judge(step);
+    if (typeof verdict !== "string")
+      return err({ is: "refused", reasons: [verdict?.refusal ?? "this process runs no steps"] });
+    const accepted = await this.#run(change.value, signed, verdict === "pending");
+    if (accepted.ok) steps?.follow(step);
+    if (accepted.ok && step !== undefined && verdict === "pending")
+      await this.#storeWithout(step, manifest);
+    return accepted;
+  }
+
+  /** Stores the other changes of the running, pending version. The result keeps an older number and has no signature, because the server never made it. */
+  async #storeWithout(step: PendingStep, pending: Manifest): Promise<void> {
+    const { withoutStep } = await import("./without-step.ts");
+    const units = withoutStep(step, unitsIn(this.#running), unitsIn(this.#settled));
+    if (units === undefined) return;
+    const older = this.#settled?.manifest.parsed ?? { ...pending, version: pending.version - 1 };
+    const manifest = { ...older, units: units.map(({ hash }) => hash) };
+    const signed = { payload: JSON.stringify(manifest), signature: "", certificates: [] };
+    const byHash = new Map(units.map((unit) => [unit.hash, unit]));
+    const change = this.#changeTo(manifest, (hash) => byHash.get(hash));
+    const built = change.ok ? await this.#compile(change.value, signed) : change;
+    if (!built.ok) {
+      const reasons = reasonsOf(built.error);
+      this.#deps.log.error("failed to store the changes made during a step", { reasons });
+      return;
+    }
+    this.#settled = built.value.version;
+    this.#writer.write(this.#settled);
+  }
+
+  /** `find` is asked for the units that the running version lacks. */
+  #changeTo(manifest: Manifest, find: FindUnit): Result<VersionChange, VersionRefusal> {
+    const { added: hashes, removed } = changeBetween(this.unitHashes, manifest.units);
+    const added = hashes.flatMap((hash) => find(hash) ?? []);
+    if (added.length < hashes.length)
+      return err({ is: "unit_missing", count: hashes.length - added.length });
+    return ok({ manifest, added, removed, running: this.#running });
+  }
+
+  /** Stores the running version although its step is pending. Resolves when it is on disk. */
+  async keep(): Promise<void> {
+    await this.#inTurn(async () => this.#settle?.());
+    await this.#writer.written();
+  }
+
+  /** Runs the last version without a pending step again. False: it runs already. */
+  fallBack(): Promise<boolean> {
+    return this.#inTurn(async () => {
+      if (this.#settle === undefined || this.#settled === undefined) return false;
+      const { manifest, held } = this.#settled;
+      const change = this.#changeTo(manifest.parsed, (hash) => heldUnit(held, hash));
+      return change.ok && (await this.#run(change.value, manifest.signed)).ok;
+    });
+  }
+
+  /** Resolves when nothing is left to write, and the files are complete for an older agent too. */
+  settled(): Promise<void> {
+    // Its version would go live, and to the disk, after a successor has read the files.
+    this.#deps.apart?.abandon();
+    return this.#writer.complete();
+  }
+
+  /** After settled(), when the successor has failed. It also ends a pending step. */
+  resume(): void {
+    this.#deps.apart?.resume();
+    void this.fallBack();
+  }
+
+  /** Changes nothing: the slots and ports are drafts. */
+  async #compile(change: VersionChange, signed: SignedManifest) {
+    const compiled = await compileVersion(change, {
+      compile: (input) => this.#deps.compile(input),
+      apart: this.#deps.apart,
+      host: { name: this.#config.host, addresses: this.#deps.hostAddresses() },
+      ...{ slots: this.#slots, ports: this.#ports },
+      packsFromServices: this.#config.packsFromServices ?? PACKED_FROM_SERVICES,
+    });
+    if (!compiled.ok) return err<VersionRefusal>({ is: "refused", reasons: compiled.error });
+    const { snapshot, held, slots, ports } = compiled.value;
+    const manifest = new KeptManifest(signed, change.manifest);
+    return ok({ slots, ports, version: { manifest, held, snapshot, slots: slots.entries } });
+  }
+
+  async #run(
+    change: VersionChange,
+    signed: SignedManifest,
+    isPending = false,
+  ): Promise<Result<Position, VersionRefusal>> {
+    const { manifest } = change;
+    const position = { epoch: manifest.epoch, version: manifest.version };
+    const built = await this.#compile(change, signed);
+    if (!built.ok) return built;
+    const { version, slots, ports } = built.value;
+    const { snapshot } = version;
+    this.#deps.clearSlots(this.#slots.adopt(slots));
+    this.#ports.adopt(ports);
+    const hasNewPorts = portsOf(snapshot) !== portsOf(this.#snapshot);
+    this.#snapshot = snapshot;
+    this.#running = version;
+    this.#booted = undefined;
+    const save = (): void => {
+      this.#settled = version;
+      this.#settle = undefined;
+      this.#writer.write(version);
+    };
+    if (isPending) this.#settle = save;
+    // Before any rule points to a new port; else traffic and the server's ack need not wait for the disk.
+    if (hasNewPorts && !isPending) save();
+    await this.#deps.onSnapshot(snapshot);
+    if (!hasNewPorts && !isPending) save();
+    this.#deps.log.info("running a new version", { ...position, units: manifest.units.length });
+    const closed = snapshot.closed?.map(({ document }) => document);
+    if (closed !== undefined)
+      this.#deps.log.warn(
+        "cannot enforce all of these resources, so they refuse more than they say: upgrade this agent",
+        {
+          closed,
+        },
+      );
+    return ok(position);
+  }
+}
+
+export const isLower = (a: Position, than: Position): boolean =>
+  a.epoch < than.epoch || (a.epoch === than.epoch && a.version < than.version);
+
+/** True: nothing is wrong with the version. */
+export const isAbandoned = (refusal: VersionRefusal): boolean => reasonsOf(refusal) === ABANDONED;
+
+export const reasonsOf = (refusal: VersionRefusal): readonly string[] =>
+  refusal.is === "refused"
+    ? refusal.reasons
+    : [`${refusal.count} units of the version are missing`];
+
+/** Bodies are canonical JSON, so `is` comes before `step`, and no other unit need be parsed. */
+function stepIn({ added, removed, running }: VersionChange): PendingStep | undefined {
+  const unit = [...added, ...(running?.held.core.values() ?? [])].find(
+    ({ hash, body }) => body.startsWith('{"is":"step"') && !removed.includes(hash),
+  );
+  return unit && (JSON.parse(unit.body) as { readonly step: PendingStep }).step;
+}

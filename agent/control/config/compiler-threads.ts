@@ -1,0 +1,59 @@
+// Runs each whole compile of a large version in a thread of its own, which then ends (record 87).
+// So the main thread keeps answering, and the compile's garbage does not share pages with objects that stay.
+import type { Log } from "../../base/log.ts";
+import { err } from "../../base/result.ts";
+import type { ThreadPort } from "../../os/sys/thread.ts";
+import {
+  ABANDONED,
+  type ApartCompiler,
+  type CompileJob,
+  type Outcome,
+} from "./version-compiler.ts";
+
+type Port = ThreadPort<Outcome, CompileJob>;
+
+export interface CompilerThreadsDeps {
+  /** Throws when the system has no thread left. */
+  start(events: Port["events"]): Port;
+  readonly log: Log;
+}
+
+/** For one compile at a time. */
+export class CompilerThreads implements ApartCompiler {
+  readonly #deps: CompilerThreadsDeps;
+  #settle: ((outcome: Outcome) => void) | undefined;
+  #isAbandoned = false;
+
+  constructor(deps: CompilerThreadsDeps) {
+    this.#deps = deps;
+  }
+
+  async compile(job: CompileJob): Promise<Outcome | undefined> {
+    if (this.#isAbandoned) return err(ABANDONED);
+    const { promise, resolve, reject } = Promise.withResolvers<Outcome>();
+    let thread: Port | undefined;
+    try {
+      this.#settle = resolve;
+      thread = this.#deps.start({ onMessage: resolve, onExit: reject });
+      thread.send(job);
+      return await promise;
+    } catch (cause) {
+      this.#deps.log.warn("the compiler's thread failed; compiling in the main thread", {
+        reason: String(cause),
+      });
+      return undefined;
+    } finally {
+      this.#settle = undefined;
+      thread?.stop();
+    }
+  }
+
+  resume(): void {
+    this.#isAbandoned = false;
+  }
+
+  abandon(): void {
+    this.#isAbandoned = true;
+    this.#settle?.(err(ABANDONED));
+  }
+}

@@ -1,0 +1,176 @@
+// Packs the services of a compile that the core does not need, and puts them in the place of the parts that were opened for it (record 84).
+import { networksOfHosts } from "../../api/networks.ts";
+import type { ResourceDocument, Unit, UnitBody } from "../../api/session/session.ts";
+import type { SlotDraft } from "../../policy/compile/inputs/allocators.ts";
+import { splitServices, staysInCore } from "../../policy/compile/split-services.ts";
+import { type ReachContext, reachOf } from "../../policy/compile/unit-reach.ts";
+import { keysOf, labelOf, type Part } from "../../policy/lookup/snapshot-parts.ts";
+import type { Labels } from "../../policy/match/labels.ts";
+import { hashOfText, readRow, withRows } from "../../policy/packed-table.ts";
+import type { Snapshot, SnapshotParts } from "../../policy/snapshot.ts";
+import { type HeldParts, type HeldUnits, type OpenedSources, sourceRow } from "./unit-cache.ts";
+
+export interface PackInput {
+  /** Compiled from `units`, without errors. */
+  readonly snapshot: Snapshot;
+  readonly units: readonly Unit[];
+  /** Of `units`, parsed. */
+  readonly bodies: readonly UnitBody[];
+  readonly slots: SlotDraft;
+  /** Absent: `units` are all of the version. */
+  readonly before?:
+    | {
+        readonly held: HeldParts;
+        readonly compiled: SnapshotParts;
+        readonly opened: readonly OpenedSources[];
+      }
+    | undefined;
+}
+
+export interface PackedVersion {
+  readonly snapshot: Snapshot;
+  readonly held: HeldUnits;
+  /** Keys of the slots that the new parts keep themselves. */
+  readonly packedSlots: readonly string[];
+}
+
+/** Undefined: this version cannot be packed, or not beside the parts of `before`. */
+export function packVersion(input: PackInput): PackedVersion | undefined {
+  const { snapshot, before } = input;
+  const resources = input.bodies.flatMap((body) => (body.is === "resource" ? body.resource : []));
+  const { viewers, viewpoint, context } = viewOf(snapshot, resources);
+  // The list of closed resources covers the whole version.
+  if (snapshot.closed !== undefined) return undefined;
+  if (before !== undefined && before.held.viewpoint !== viewpoint) return undefined;
+  const groups = groupUnits(input, context);
+  const split = groups && splitServices(snapshot, groups.ofServices, viewers);
+  if (groups === undefined || split === undefined) return undefined;
+  const firstId = before?.held.nextId ?? 0;
+  const keyOfSlot = new Map([...input.slots.taken].map(([key, slot]) => [slot, key]));
+  const made = [...groups.parts].map(([name, sources], at) => {
+    const part = split.parts.get(name) ?? NO_SERVICES;
+    const slots = slotsOf(part).map((slot) => [keyOfSlot.get(slot) ?? "", slot] as const);
+    return { id: (firstId + at) | 0, part, sources: { ...sources, slots } };
+  });
+  const gone = (before?.opened ?? []).map(({ id }) => {
+    return { id, part: (before && readRow<Part>(before.compiled.table, id)) ?? NO_SERVICES };
+  });
+  const { tallies, names } = tally(before, gone, made);
+  const facts = (kind: string): string[] =>
+    tallies.flatMap(([fact]) => (fact.startsWith(kind) ? fact.slice(kind.length) : []));
+  const rowOf = ({ id, part }: Numbered) => ({ id, keys: keysOf(part), value: part });
+  const parts: SnapshotParts = {
+    table: withRows(before?.compiled.table, gone.map(rowOf), made.map(rowOf)),
+    ...{ viewers, limited: facts("hides "), names },
+    ...{ httpPorts: facts("http ").map(Number), tlsPorts: facts("tls ").map(Number) },
+    // Taking a slot keeps it with its host.
+    hostSlots: facts("host ").map((host) => [host, input.slots.take(`host|${host}`) ?? 0]),
+  };
+  const rows = made.map(({ id, sources }) => sourceRow(id, sources));
+  const table = withRows(before?.held.table, before?.opened ?? [], rows);
+  const nextId = (firstId + made.length) | 0;
+  return {
+    snapshot: { ...split.core, parts },
+    held: { core: groups.core, parts: { table, nextId, tallies, viewpoint } },
+    packedSlots: made.flatMap(({ sources }) => sources.slots.map(([key]) => key)),
+  };
+}
+
+const NO_SERVICES: Part = { services: [], clusters: [], endpoints: [], hides: [] };
+
+interface Numbered {
+  readonly id: number;
+  readonly part: Part;
+}
+
+/** Workloads of one namespace see the same, unless a Sidecar or a DestinationRule there selects some. So tasks come and go without a whole compile. */
+function viewOf({ host, workloads }: Snapshot, resources: readonly ResourceDocument[]) {
+  const selecting = resources.flatMap(({ kind, metadata: { namespace }, spec }) => {
+    const { workloadSelector: by } = (spec ?? {}) as { workloadSelector?: { labels?: Labels } };
+    return by === undefined ? [] : { kind, namespace, labels: by.labels ?? {} };
+  });
+  const apart = selecting.filter(({ kind }) => kind !== "ServiceEntry");
+  const own = workloads.map(({ namespace, name, labels }) =>
+    apart.some((one) => one.namespace === namespace)
+      ? JSON.stringify([namespace, name, labels])
+      : namespace,
+  );
+  const context: ReachContext = {
+    servesGateways: workloads.some(({ selector }) => selector.is === "agent"),
+    selectors: selecting.filter(({ kind }) => kind === "ServiceEntry"),
+  };
+  const network = networksOfHosts(resources, () => {}).get(host.name);
+  const viewpoint = JSON.stringify([[...new Set(own)].sort(), context.servesGateways, network]);
+  return { viewers: ["", ...own], viewpoint, context };
+}
+
+/** The label of wildcards, whose group is the core. */
+const CORE = "*";
+
+/** Labels that one unit names belong together (union-find). Undefined: a unit refers to every service. */
+function groupUnits({ snapshot, units, bodies }: PackInput, context: ReachContext) {
+  const above = new Map<string, string>();
+  const rootOf = (label: string): string => {
+    let root = label;
+    for (let next = above.get(root); next !== undefined; next = above.get(root)) root = next;
+    if (root !== label) above.set(label, root);
+    return root;
+  };
+  const join = (label: string, to: string): void => {
+    const [one, other] = [rootOf(label), rootOf(to)];
+    if (one !== other) above.set(one === CORE ? other : one, one === CORE ? one : other);
+  };
+  const reaches = bodies.map((body) => reachOf(body, context));
+  if (reaches.some(({ is }) => is === "whole")) return undefined;
+  const firsts = reaches.map(({ is, labels }) => (is === "part" ? (labels[0] ?? CORE) : CORE));
+  reaches.forEach(({ labels }, at) => {
+    for (const label of labels) join(label, firsts[at] ?? CORE);
+  });
+  for (const service of snapshot.services)
+    if (staysInCore(service)) join(labelOf(service.host), CORE);
+  const core = new Map<string, Unit>();
+  const parts = new Map<string, { labels: string[]; units: Unit[] }>();
+  units.forEach((unit, at) => {
+    const root = rootOf(firsts[at] ?? CORE);
+    if (root === CORE) core.set(unit.hash, unit);
+    else if (parts.has(root)) parts.get(root)?.units.push(unit);
+    else parts.set(root, { labels: [root], units: [unit] });
+  });
+  for (const label of [...above.keys()]) parts.get(rootOf(label))?.labels.push(label);
+  const roots = snapshot.services.map(({ host }) => rootOf(labelOf(host)));
+  return { core, parts, ofServices: roots.map((root) => (parts.has(root) ? root : undefined)) };
+}
+
+/** First slots of the blocks that only this part uses. */
+const slotsOf = ({ clusters, endpoints }: Part): number[] => [
+  ...clusters.flatMap(({ slots: { connections, recent } }) =>
+    recent === undefined ? connections : [connections, recent.first],
+  ),
+  ...endpoints.flatMap(({ slots, lookup }) =>
+    lookup?.takes === "all" ? [slots.active, ...lookup.slots] : slots.active,
+  ),
+];
+
+/** What is known of all parts together without opening one. */
+function tally(before: PackInput["before"], gone: readonly Numbered[], made: readonly Numbered[]) {
+  const counts = new Map(before?.held.tallies);
+  let names = before?.compiled.names ?? 0;
+  const count = (part: Part, by: 1 | -1): void => {
+    for (const service of part.services)
+      names = (names + by * hashOfText(service.names.join())) | 0;
+    for (const fact of factsOf(part)) counts.set(fact, (counts.get(fact) ?? 0) + by);
+  };
+  for (const { part } of gone) count(part, -1);
+  for (const { part } of made) count(part, 1);
+  return { tallies: [...counts].filter(([, parts]) => parts > 0), names };
+}
+
+function factsOf({ services, endpoints, hides }: Part): string[] {
+  const facts = hides.map(([viewer]) => `hides ${viewer}`);
+  for (const { host } of endpoints) if (host !== undefined) facts.push(`host ${host}`);
+  for (const { port, protocol, isTls } of services.flatMap(({ ports }) => ports)) {
+    if (protocol !== "tcp") facts.push(`http ${port}`);
+    if (isTls === true) facts.push(`tls ${port}`);
+  }
+  return facts;
+}

@@ -1,0 +1,75 @@
+import { afterAll, expect, test } from "bun:test";
+import { mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import type { Manifest, Unit, UnitBody } from "../../api/session/session.ts";
+import { SILENT_LOG } from "../../base/log.ts";
+import { writeHostState } from "../state/host-state.ts";
+import { ConfigPlane, loadCompiler } from "./applier.ts";
+import { DiskSnapshotStore } from "./snapshot-store.ts";
+import { readStoredSnapshot } from "./stored-snapshot.ts";
+
+const stateDir = mkdtempSync(join(tmpdir(), "stored-snapshot-"));
+afterAll(() => rmSync(stateDir, { recursive: true }));
+
+const unitOf = (hash: string, body: UnitBody): Unit => ({ hash, body: JSON.stringify(body) });
+const UNITS = [
+  unitOf("mesh", {
+    is: "mesh",
+    mesh: { trustDomain: "mesh.test", rootNamespace: "istio-system", outboundPolicy: "allow_any" },
+  }),
+  unitOf("shop", {
+    is: "resource",
+    resource: {
+      apiVersion: "ironmesh.dev/v1",
+      kind: "Workload",
+      metadata: { name: "shop", namespace: "default" },
+      spec: {
+        hosts: ["vm-1"],
+        serviceAccount: "shop",
+        process: { uid: 1001 },
+        services: [{ name: "shop", ports: [{ port: 8080, protocol: "HTTP" }] }],
+      },
+    },
+  }),
+];
+
+/** As an agent of that build leaves the directory. */
+async function serve(build: string): Promise<void> {
+  const plane = new ConfigPlane(
+    { host: "vm-1", slotFirst: 0, slotCapacity: 1_000 },
+    {
+      store: new DiskSnapshotStore({ stateDir, build }, { log: SILENT_LOG }),
+      compile: loadCompiler,
+      hostAddresses: () => [],
+      clearSlots() {},
+      onSnapshot() {},
+      log: SILENT_LOG,
+    },
+  );
+  const units = UNITS.map(({ hash }) => hash);
+  const manifest: Manifest = { epoch: 1, version: 7, host: "vm-1", units, issuedAtMs: 0 };
+  const signed = { payload: JSON.stringify(manifest), signature: "", certificates: [] };
+  const arrived = new Map(UNITS.map((unit) => [unit.hash, unit]));
+  expect(await plane.accept(manifest, signed, arrived)).toMatchObject({ ok: true });
+  await plane.settled();
+}
+
+test("after an upgrade and a reboot, the redirect still knows what the last good version declares", async () => {
+  await writeHostState(stateDir, {
+    ...{ host: "vm-1", trustDomain: "mesh.test", servers: [], joinedAtMs: 0 },
+  });
+  await serve("0.1.0+old");
+  const directory = join(stateDir, "snapshot");
+  const files = (): readonly string[] =>
+    readdirSync(directory).map((name) => `${name} ${readFileSync(join(directory, name), "utf8")}`);
+  const before = files();
+  const ask = (build: string) =>
+    readStoredSnapshot({ stateDir, build, addresses: [] }, { log: SILENT_LOG });
+  const [same, later] = [await ask("0.1.0+old"), await ask("0.1.0+new")];
+  expect(same?.workloads.map(({ ports }) => ports.map(({ appPort }) => appPort))).toEqual([[8080]]);
+  expect(later?.workloads).toEqual(same?.workloads ?? []);
+  expect(later?.version).toBe(7);
+  // The files belong to the agent, which may be writing them.
+  expect(files()).toEqual(before);
+});

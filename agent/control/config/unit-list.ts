@@ -1,0 +1,81 @@
+// The difference between the unit lists of two versions.
+import type { Manifest, SignedManifest } from "../../api/session/session.ts";
+
+/** A run of the older list, or a hash that the older list lacks there. */
+export type ListPiece = readonly [from: number, count: number] | string;
+
+export interface ListChange {
+  /** The newer list. */
+  readonly pieces: readonly ListPiece[];
+  readonly added: readonly string[];
+  readonly removed: readonly string[];
+}
+
+export function changeBetween(before: readonly string[], after: readonly string[]): ListChange {
+  const most = Math.min(before.length, after.length);
+  let [first, last] = [0, 0];
+  while (first < most && before[first] === after[first]) first++;
+  while (first + last < most && before[before.length - 1 - last] === after[after.length - 1 - last])
+    last++;
+  const left = new Map<string, number>();
+  for (let at = first; at < before.length - last; at++) left.set(before[at] as string, at);
+  const pieces: ([number, number] | string)[] = [[0, first]];
+  for (const hash of after.slice(first, after.length - last)) {
+    const at = left.get(hash);
+    left.delete(hash);
+    const run = pieces.at(-1);
+    if (typeof run === "object" && run[0] + run[1] === at) run[1]++;
+    else pieces.push(at === undefined ? hash : [at, 1]);
+  }
+  pieces.push([before.length - last, last]);
+  const added = pieces.filter((piece) => typeof piece === "string");
+  return { pieces, added, removed: [...left.keys()] };
+}
+
+export const listOf = (before: readonly string[], pieces: readonly ListPiece[]): string[] =>
+  ([] as string[]).concat(
+    ...pieces.map((piece) =>
+      typeof piece === "string" ? piece : before.slice(piece[0], piece[0] + piece[1]),
+    ),
+  );
+
+/** Longer lists are kept as bytes, which need half of the memory of their text. */
+const TEXT_UNITS_MAX = 1_000;
+const HASH_BYTES = 32;
+
+/** The parsed form of a manifest has a string for each unit, so it is kept only until the next garbage collection. */
+export class KeptManifest {
+  readonly #kept:
+    | SignedManifest
+    | { readonly head: Omit<Manifest, "units">; readonly hashes: Buffer };
+  #parsed: WeakRef<Manifest>;
+
+  constructor(signed: SignedManifest, parsed: Manifest) {
+    const { units, ...head } = parsed;
+    this.#kept =
+      units.length > TEXT_UNITS_MAX ? { head, hashes: Buffer.from(units.join(""), "hex") } : signed;
+    this.#parsed = new WeakRef(parsed);
+  }
+
+  /** A long one has lost its signature. Nobody needs it, because a stored version is not verified again. */
+  get signed(): SignedManifest {
+    if ("payload" in this.#kept) return this.#kept;
+    const payload = JSON.stringify({ ...this.#kept.head, units: this.parsed.units });
+    return { payload, signature: "", certificates: [] };
+  }
+
+  get parsed(): Manifest {
+    const parsed = this.#parsed.deref() ?? this.#parse();
+    this.#parsed = new WeakRef(parsed);
+    return parsed;
+  }
+
+  #parse(): Manifest {
+    if ("payload" in this.#kept) return JSON.parse(this.#kept.payload) as Manifest;
+    const { head, hashes } = this.#kept;
+    const units: string[] = [];
+    for (let at = 0; at < hashes.length; at += HASH_BYTES)
+      units.push(hashes.toString("hex", at, at + HASH_BYTES));
+    return { ...head, units };
+  }
+}

@@ -1,0 +1,191 @@
+// From the units of a version to its snapshot. In a large mesh only the core and the parts that a change concerns are compiled (record 84).
+// Whenever that gives an error or cannot be packed, everything is compiled, so a version is refused for the same reasons as ever.
+import type {
+  CatalogEndpoint,
+  CatalogService,
+  Manifest,
+  MeshSettings,
+  ResourceDocument,
+  Unit,
+  UnitBody,
+} from "../../api/session/session.ts";
+import { err, ok, type Problem, type Result } from "../../base/result.ts";
+import type { Compiled, CompileInput } from "../../policy/compile/compile.ts";
+import type {
+  BookChange,
+  BookState,
+  PortBook,
+  SlotBook,
+} from "../../policy/compile/inputs/allocators.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
+import { type HeldUnits, openSources, partsConcerned, unitsOf } from "./unit-cache.ts";
+
+/** A mesh with fewer services is compiled whole at every change, and nothing of it is packed. */
+export const PACKED_FROM_SERVICES = 100;
+
+/** A whole compile of this many units takes long enough to delay gossip and names, and leaves sparse pages behind (record 87). */
+const APART_FROM_UNITS = 1_000;
+
+export interface VersionChange {
+  readonly manifest: Manifest;
+  /** Units that the running version lacks, and hashes of those that only it has. */
+  readonly added: readonly Unit[];
+  readonly removed: readonly string[];
+  /** Absent: no version runs, or its units are unknown. */
+  readonly running?: { readonly held: HeldUnits; readonly snapshot: Snapshot } | undefined;
+}
+
+export interface CompilerDeps {
+  compile(input: CompileInput): Promise<Compiled> | Compiled;
+  readonly host: CompileInput["host"];
+  readonly slots: SlotBook;
+  readonly ports: PortBook;
+  readonly packsFromServices: number;
+  /** Absent: this thread compiles everything. */
+  readonly apart?: ApartCompiler | undefined;
+}
+
+/** A whole compile as plain data. */
+export interface CompileJob extends Pick<CompilerDeps, "host" | "packsFromServices"> {
+  readonly change: VersionChange;
+  readonly slots: BookState;
+  readonly ports: BookState;
+}
+
+/** The reasons of a compile that the agent's stop or upgrade ended. */
+export const ABANDONED: readonly string[] = ["the agent stopped during the compile"];
+
+export interface ApartCompiler {
+  /** Undefined: no thread could do it. The error is ABANDONED if abandon() ended it. */
+  compile(job: CompileJob): Promise<Outcome | undefined>;
+  /** Ends the compile that is under way, and refuses others until resume(). */
+  abandon(): void;
+  resume(): void;
+}
+
+/** The books adopt both changes when it goes live. */
+export interface CompiledVersion {
+  readonly snapshot: Snapshot;
+  readonly held: HeldUnits;
+  /** Without the slots of parts, which keep theirs. */
+  readonly slots: BookChange;
+  readonly ports: BookChange;
+}
+
+export type Outcome = Result<CompiledVersion, readonly string[]>;
+
+/** The error lists the reasons of the refusal. */
+export async function compileVersion(change: VersionChange, deps: CompilerDeps): Promise<Outcome> {
+  const { running, added, removed } = change;
+  const ids = running && partsConcerned(running.held, added, removed);
+  const partial = ids && (await compileParts(change, deps, ids));
+  const isPacked = partial?.ok === true && partial.value.held.parts !== undefined;
+  if (isPacked) return partial;
+  // A mesh that cannot be packed is compiled whole at every change. A new thread each time would cost too much.
+  const isRare = running === undefined || running.held.parts !== undefined;
+  const isLarge = change.manifest.units.length >= APART_FROM_UNITS;
+  const outcome = isRare && isLarge ? await deps.apart?.compile(jobOf(change, deps)) : undefined;
+  return outcome ?? compileParts(change, deps);
+}
+
+function jobOf({ running, ...change }: VersionChange, deps: CompilerDeps): CompileJob {
+  const { host, packsFromServices, slots, ports } = deps;
+  return {
+    change: { ...change, running: running && { held: running.held, snapshot: running.snapshot } },
+    ...{ host, packsFromServices, slots: slots.state, ports: ports.state },
+  };
+}
+
+/** Without `ids`: all parts. With them the outcome holds only if it is packed. */
+export async function compileParts(
+  { manifest, added, running }: VersionChange,
+  deps: CompilerDeps,
+  ids?: ReadonlySet<number>,
+): Promise<Outcome> {
+  const old: HeldUnits = running?.held ?? { core: new Map() };
+  const opened = openSources(old, ids);
+  const known = unitsOf(old, opened);
+  for (const unit of added) known.set(unit.hash, unit);
+  const units: Unit[] = [];
+  for (const hash of manifest.units) if (known.has(hash)) units.push(known.get(hash) as Unit);
+  const bodies = units.map(({ body }) => JSON.parse(body) as UnitBody);
+  const sorted = sortUnits(bodies);
+  if (sorted === undefined) return err(["the version has no mesh settings"]);
+  const { strangers, ...sources } = sorted;
+  const drafts = {
+    slots: deps.slots.draft(opened.flatMap(({ slots }) => slots)),
+    ports: deps.ports.draft(),
+  };
+  const { epoch, version } = manifest;
+  const compiled = await deps.compile({ epoch, version, ...sources, host: deps.host, ...drafts });
+  const errors = compiled.problems.filter(({ severity }) => severity === "error");
+  if (errors.length > 0) return err(errors.map(textOf));
+  const snapshot = withStrangers(compiled.snapshot, strangers);
+  const [held, parts] = [old.parts, running?.snapshot.parts];
+  const before = ids && held && parts && { held, compiled: parts, opened };
+  if (before !== undefined || snapshot.services.length >= deps.packsFromServices) {
+    const { packVersion } = await import("./pack-version.ts"); // small meshes never need it
+    const packed = packVersion({ snapshot, units, bodies, slots: drafts.slots, before });
+    if (packed !== undefined) {
+      const { packedSlots, ...made } = packed;
+      return ok({ ...made, slots: drafts.slots.change(packedSlots), ports: drafts.ports.change() });
+    }
+  }
+  const core = new Map(units.map((unit) => [unit.hash, unit]));
+  return ok({
+    snapshot,
+    held: { core },
+    slots: drafts.slots.change(),
+    ports: drafts.ports.change(),
+  });
+}
+
+/** `strangers`: kinds of units that this version does not know. */
+type CompileParts = Pick<CompileInput, "mesh" | "resources" | "services" | "endpoints"> & {
+  readonly strangers: readonly string[];
+};
+
+/** Nothing that guards travels in them (docs/decisions/0040-closed-forms.md), so the rest of the version is served. */
+const withStrangers = (snapshot: Snapshot, strangers: readonly string[]): Snapshot =>
+  strangers.length === 0
+    ? snapshot
+    : {
+        ...snapshot,
+        closed: [
+          ...(snapshot.closed ?? []),
+          ...strangers.map((is) => ({ document: `unit ${is}`, unknown: ["is"] })),
+        ],
+      };
+
+/** Bodies come from a server whose signature held: their shape is its promise, but a kind of unit may be newer than we are. */
+function sortUnits(bodies: readonly UnitBody[]): CompileParts | undefined {
+  let mesh: MeshSettings | undefined;
+  const resources: ResourceDocument[] = [];
+  const services: CatalogService[] = [];
+  const endpoints = new Map<string, readonly CatalogEndpoint[]>();
+  const strangers = new Set<string>();
+  for (const body of bodies) {
+    switch (body.is) {
+      case "mesh":
+        mesh = body.mesh;
+        break;
+      case "resource":
+        resources.push(body.resource);
+        break;
+      case "service":
+        services.push(body.service);
+        break;
+      case "endpoints":
+        endpoints.set(body.service, body.endpoints);
+        break;
+      case "step":
+        break;
+      default:
+        strangers.add(String((body as { is: unknown }).is).slice(0, 64));
+    }
+  }
+  return mesh && { mesh, resources, services, endpoints, strangers: [...strangers] };
+}
+
+const textOf = ({ place, path, reason }: Problem): string =>
+  [place, path, reason].filter((part) => part !== undefined && part !== "").join(": ");

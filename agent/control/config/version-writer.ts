@@ -1,0 +1,148 @@
+// Brings versions to disk: one write at a time, and after it only the newest, so a burst of versions costs the disk two.
+// A change of a few parts is appended as a difference. The whole files are written again when the differences pile up, and before the agent ends.
+import type { Unit } from "../../api/session/session.ts";
+import type { Log } from "../../base/log.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
+import { isMeshConfig } from "./older-sources.ts";
+import { hashOfManifest, type SnapshotStore, type StoredChange } from "./snapshot-store.ts";
+import { type HeldUnits, heldUnit, openSources, type SlotEntry, unitsOf } from "./unit-cache.ts";
+import { changeBetween, type KeptManifest } from "./unit-list.ts";
+
+export interface RunningVersion {
+  readonly manifest: KeptManifest;
+  readonly held: HeldUnits;
+  readonly snapshot: Snapshot;
+  /** Those of no part. */
+  readonly slots: readonly SlotEntry[];
+}
+
+/** Bounds the work of a start after a crash, which reads them all. */
+const APPENDED_MAX = 4_096;
+const APPENDED_CHARS_MAX = 16 * 1_048_576;
+
+interface OnDisk {
+  readonly version: RunningVersion;
+  /** hashOfManifest of the whole files. */
+  readonly base: string;
+  /** Changes since then, and the size of their units. */
+  readonly appended: number;
+  readonly chars: number;
+}
+
+export class VersionWriter {
+  readonly #deps: { readonly store: SnapshotStore; readonly log: Log };
+  /** Undefined: unknown, or a write failed. */
+  #onDisk: OnDisk | undefined;
+  #writing: Promise<void> | undefined;
+  #next: { readonly version: RunningVersion; readonly isWhole: boolean } | undefined;
+  /** Callers of written(). */
+  readonly #waiting: (() => void)[] = [];
+
+  constructor(deps: { readonly store: SnapshotStore; readonly log: Log }) {
+    this.#deps = deps;
+  }
+
+  /** The whole files hold this version. */
+  resume(version: RunningVersion, base: string): void {
+    this.#onDisk = { version, base, appended: 0, chars: 0 };
+  }
+
+  write(version: RunningVersion, isWhole = false): void {
+    this.#next = { version, isWhole };
+    this.#writing ??= this.#writeAll();
+  }
+
+  /** Resolves when the last version or a later one is on disk, or its write failed. It does not wait for changes to stop. */
+  async written(): Promise<void> {
+    if (this.#writing !== undefined) await new Promise<void>((done) => this.#waiting.push(done));
+  }
+
+  /** Resolves when the whole files hold the last version, or a write failed. Older agents read only those files. */
+  async complete(): Promise<void> {
+    for (;;) {
+      while (this.#writing !== undefined) await this.#writing;
+      if (this.#onDisk === undefined || this.#onDisk.appended === 0) return;
+      this.write(this.#onDisk.version, true);
+    }
+  }
+
+  async #writeAll(): Promise<void> {
+    while (this.#next !== undefined) {
+      const { version, isWhole } = this.#next;
+      const before = isWhole ? undefined : this.#onDisk;
+      this.#next = this.#onDisk = undefined;
+      const waiting = this.#waiting.splice(0);
+      try {
+        const appended = before && (await this.#append(version, before));
+        this.#onDisk = appended ?? (await this.#save(version));
+      } catch (cause) {
+        const reason = cause instanceof Error ? cause.message : "unknown";
+        this.#deps.log.error(
+          "the last good version is not on disk: a restart would begin with an older one",
+          { reason },
+        );
+      }
+      for (const done of waiting) done();
+    }
+    this.#writing = undefined;
+    for (const done of this.#waiting.splice(0)) done();
+  }
+
+  /** Undefined: the version must be saved whole. */
+  async #append(version: RunningVersion, before: OnDisk): Promise<OnDisk | undefined> {
+    const { store } = this.#deps;
+    const [old, now] = [before.version, version];
+    const dictionary = now.held.parts?.table.dictionary;
+    const isSmall = dictionary !== undefined && dictionary === old.held.parts?.table.dictionary;
+    // After a crash the workloads' ports are read from the whole files.
+    if (!isSmall || portsOf(old.snapshot) !== portsOf(now.snapshot)) return undefined;
+    const isFull = before.appended >= APPENDED_MAX || before.chars > APPENDED_CHARS_MAX;
+    if (isFull || store.append === undefined) return undefined;
+    const { units, ...manifest } = now.manifest.parsed;
+    const { pieces, added: hashes, removed } = changeBetween(old.manifest.parsed.units, units);
+    // An older agent that starts after a crash reads only the whole files.
+    if (hasSecurityPolicy(now, hashes) || hasSecurityPolicy(old, removed)) return undefined;
+    const added = hashes.map((hash) => heldUnit(now.held, hash) as Unit);
+    const change: StoredChange = { base: before.base, manifest, pieces, added };
+    if (!(await store.append(change))) return undefined;
+    const chars = added.reduce((sum, { body }) => sum + body.length, before.chars);
+    return { version, base: before.base, appended: before.appended + 1, chars };
+  }
+
+  async #save(version: RunningVersion): Promise<OnDisk> {
+    const { held, snapshot } = version;
+    const manifest = version.manifest.signed;
+    const opened = openSources(held);
+    const units = unitsIn(version, opened);
+    const slots = [...version.slots, ...opened.flatMap((part) => part.slots)];
+    const packed = held.parts && {
+      packed: { parts: held.parts, core: [...held.core.keys()], coreSlots: version.slots.length },
+    };
+    const base = hashOfManifest(manifest);
+    const compiled = { manifestHash: base, snapshot, slots, ...packed };
+    await this.#deps.store.save({ manifest, units }, compiled);
+    return { version, base, appended: 0, chars: 0 };
+  }
+}
+
+/** Bodies are canonical JSON, and these resources are always in the core. */
+const hasSecurityPolicy = ({ held }: RunningVersion, hashes: readonly string[]): boolean =>
+  hashes
+    .flatMap((hash) => held.core.get(hash) ?? [])
+    .some((unit) => unit.body.includes('"apiVersion":"security.istio.io/') || isMeshConfig(unit));
+
+/** All its units, in the manifest's order. */
+export function unitsIn(
+  version: RunningVersion | undefined,
+  opened = version && openSources(version.held),
+): readonly Unit[] {
+  if (version === undefined) return [];
+  const byHash = unitsOf(version.held, opened ?? []);
+  return version.manifest.parsed.units.map((hash) => byHash.get(hash) as Unit);
+}
+
+/** As the rules name them. */
+export const portsOf = (snapshot: Snapshot | undefined): string =>
+  (snapshot?.workloads ?? [])
+    .map(({ namespace, name, outboundPort }) => `${namespace}/${name} ${outboundPort}`)
+    .join();

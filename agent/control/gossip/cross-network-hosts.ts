@@ -1,0 +1,56 @@
+// Hosts of other networks that no gateway gets through to. The gossip pool of this network does not know them, so their callers find out: a lost
+// host takes no traffic for a while, and is tried again. While it stays lost the pauses grow.
+import type { Clock, Timer, Timers } from "../../base/clock.ts";
+
+export const PAUSE_MS = 5_000;
+export const PAUSE_MS_MAX = 60_000;
+
+export interface FarHostsDeps {
+  readonly clock: Pick<Clock, "nowMs">;
+  readonly timers: Timers;
+  onHealth(host: string, health: "up" | "silent"): void;
+}
+
+interface Lost {
+  readonly pauseMs: number;
+  /** When it is tried again. */
+  readonly untilMs: number;
+  readonly timer: Timer;
+}
+
+export class FarHosts {
+  readonly #deps: FarHostsDeps;
+  readonly #lost = new Map<string, Lost>();
+
+  constructor(deps: FarHostsDeps) {
+    this.#deps = deps;
+  }
+
+  lose(host: string): void {
+    const { clock, timers, onHealth } = this.#deps;
+    const nowMs = clock.nowMs();
+    const before = this.#lost.get(host);
+    if (before !== undefined && nowMs < before.untilMs) return; // another thread said so
+    const pauseMs = before === undefined ? PAUSE_MS : Math.min(2 * before.pauseMs, PAUSE_MS_MAX);
+    before?.timer.cancel();
+    const timer = timers.after(pauseMs, () => {
+      onHealth(host, "up");
+      this.#forgetLater(host, pauseMs);
+    });
+    this.#lost.set(host, { pauseMs, untilMs: nowMs + pauseMs, timer });
+    onHealth(host, "silent");
+  }
+
+  /** One that is not lost again by then is well. */
+  #forgetLater(host: string, pauseMs: number): void {
+    const known = this.#lost.get(host);
+    if (known === undefined) return;
+    const timer = this.#deps.timers.after(pauseMs, () => this.#lost.delete(host));
+    this.#lost.set(host, { ...known, timer });
+  }
+
+  stop(): void {
+    for (const { timer } of this.#lost.values()) timer.cancel();
+    this.#lost.clear();
+  }
+}

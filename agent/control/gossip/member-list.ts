@@ -1,0 +1,148 @@
+// The gossip pool's keys and members, as the server sends them: whole, or as deltas (record 85). They are kept on disk (0600), so that a
+// restarted agent finds the pool without a server, and needs no whole list from one.
+import { join } from "node:path";
+import {
+  GOSSIP_MEMBERS_MAX,
+  type GossipView,
+  isPoolTag,
+  type MemberChange,
+  type PoolAccess,
+  type PoolTags,
+  peerOfEntry,
+  SERVER_GOSSIP_PORT,
+  SERVER_MEMBER,
+} from "../../api/session/gossip.ts";
+import type { Timer, Timers } from "../../base/clock.ts";
+import type { Log } from "../../base/log.ts";
+import { err, ok, type Result } from "../../base/result.ts";
+import { Roster } from "../../membership/roster.ts";
+import { readIfThere, writeDurably } from "../../os/files/atomic-file.ts";
+import { parseGossipView } from "./gossip-view.ts";
+
+export interface Pool {
+  /** As in GossipView. */
+  readonly keys: readonly string[];
+  readonly roster: Roster;
+}
+
+export interface PoolListDeps {
+  readonly timers: Timers;
+  readonly log: Log;
+  onChange(pool: Pool): void;
+}
+
+const FILE = "gossip.json";
+const FILE_BYTES_MAX = 4 * 1_048_576;
+/** The pause after a write grows with the list, so the bytes written per second do not. */
+const WRITE_PAUSE_MS_PER_MEMBER = 5;
+
+export class PoolList {
+  /** Undefined: neither the server nor the disk has given one yet. */
+  pool: Pool | undefined;
+  /** Undefined: the list is missing, or came whole from an older server. */
+  tags: PoolTags | undefined;
+  readonly #path: string | undefined;
+  readonly #deps: PoolListDeps;
+  #recalled: Promise<void> | undefined;
+  #isUnsaved = false;
+  #saved: Promise<void> = Promise.resolve();
+  #pause: Timer | undefined;
+
+  /** Without `stateDir` the list is kept in memory only. */
+  constructor({ stateDir }: { readonly stateDir?: string }, deps: PoolListDeps) {
+    this.#path = stateDir === undefined ? undefined : join(stateDir, FILE);
+    this.#deps = deps;
+  }
+
+  /** Reads the disk, once. A list that the server sent meanwhile wins. Never rejects. */
+  recall(): Promise<void> {
+    this.#recalled ??= this.#read().catch((cause: unknown) =>
+      this.#deps.log.warn("the stored gossip pool is damaged; waiting for the server's", {
+        path: this.#path,
+        cause: String(cause),
+      }),
+    );
+    return this.#recalled;
+  }
+
+  replace({ keys, members }: GossipView): void {
+    this.#use({ keys, roster: Roster.of(members) }, undefined);
+  }
+
+  /** An error leaves the pool as it was, and clears the tags. */
+  apply({ from, to, put, remove, access }: MemberChange): Result<void, string> {
+    const base = from !== undefined && from === this.tags?.list ? this.pool : undefined;
+    const keys = access?.keys ?? base?.keys;
+    const accessTag = access?.tag ?? this.tags?.access;
+    if ((from !== undefined && base === undefined) || !keys || !accessTag)
+      return this.#reject("a member change is for another list than this host has");
+    const peers = put.map(peerOfEntry);
+    const hosts = base?.roster.changed(peers, remove) ?? Roster.of(peers);
+    const roster = access === undefined ? hosts : withServer(hosts, access);
+    if (roster.size > GOSSIP_MEMBERS_MAX) return this.#reject("the member list is too long");
+    this.#use({ keys, roster }, { list: to, access: accessTag });
+    return ok(undefined);
+  }
+
+  /** Resolves when the newest list is on disk. */
+  flush(): Promise<void> {
+    this.#pause?.cancel();
+    this.#pause = undefined;
+    this.#saved = this.#saved.then(() => this.#write());
+    return this.#saved;
+  }
+
+  #reject(reason: string): Result<void, string> {
+    this.tags = undefined;
+    return err(reason);
+  }
+
+  #use(pool: Pool, tags: PoolTags | undefined): void {
+    const hasNewKeys = pool.keys.join() !== this.pool?.keys.join();
+    this.pool = pool;
+    this.tags = tags;
+    this.#isUnsaved = this.#path !== undefined;
+    if (this.#isUnsaved && (hasNewKeys || this.#pause === undefined)) this.#save();
+    this.#deps.onChange(pool);
+  }
+
+  #save(): void {
+    void this.flush();
+    const pauseMs = WRITE_PAUSE_MS_PER_MEMBER * (this.pool?.roster.size ?? 0);
+    this.#pause = this.#deps.timers.after(pauseMs, () => {
+      this.#pause = undefined;
+      if (this.#isUnsaved) this.#save();
+    });
+  }
+
+  /** Older agents read the same file, and ignore the tags. */
+  async #write(): Promise<void> {
+    const { pool, tags } = this;
+    if (!this.#isUnsaved || pool === undefined || this.#path === undefined) return;
+    this.#isUnsaved = false;
+    const members = pool.roster.entries.map(({ place: _, ...member }) => member);
+    await writeDurably(this.#path, `${JSON.stringify({ keys: pool.keys, members, tags })}\n`).catch(
+      (cause: unknown) =>
+        this.#deps.log.warn("the gossip pool is not on disk: a restart waits for the server", {
+          cause: String(cause),
+        }),
+    );
+  }
+
+  async #read(): Promise<void> {
+    const text = this.#path && (await readIfThere(this.#path, FILE_BYTES_MAX));
+    if (!text || this.pool !== undefined) return;
+    const stored = JSON.parse(text) as { readonly tags?: Partial<PoolTags> };
+    const view = parseGossipView(stored);
+    if (!view.ok) throw new Error(view.error);
+    const { list, access } = stored.tags ?? {};
+    this.tags = isPoolTag(list) && isPoolTag(access) ? { list, access } : undefined;
+    this.pool = { keys: view.value.keys, roster: Roster.of(view.value.members) };
+    this.#deps.onChange(this.pool);
+  }
+}
+
+const withServer = (roster: Roster, { server }: PoolAccess): Roster =>
+  server === undefined
+    ? roster.changed([], [SERVER_MEMBER])
+    : roster.changed([{ name: SERVER_MEMBER, address: server, port: SERVER_GOSSIP_PORT }], []);

@@ -1,0 +1,63 @@
+// readiness.ts and run-probe.ts, loaded when a workload of this host first has a probe.
+import type { Trouble } from "../../api/session/admin.ts";
+import { ADDRESSES_MAX } from "../../api/session/session.ts";
+import type { Timers } from "../../base/clock.ts";
+import type { Log } from "../../base/log.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
+import type { Readiness, ReadinessDeps } from "./readiness.ts";
+
+export interface ProbesDeps extends Pick<ReadinessDeps, "tell"> {
+  readonly timers: Timers;
+  readonly log: Log;
+  hostAddresses(): readonly string[];
+}
+
+export class ProbesWhenDeclared {
+  readonly #mayExec: boolean;
+  readonly #deps: ProbesDeps;
+  #readiness: Promise<Readiness> | undefined;
+  #loaded: Readiness | undefined;
+  #address: string | undefined;
+  #isStopped = false;
+
+  constructor(mayExec: boolean, deps: ProbesDeps) {
+    this.#mayExec = mayExec;
+    this.#deps = deps;
+  }
+
+  /** Apps that are not ready. */
+  get troubles(): readonly Trouble[] {
+    return this.#loaded?.troubles ?? [];
+  }
+
+  follow(snapshot: Snapshot): void {
+    this.#isStopped = false;
+    this.#address = snapshot.host.addresses[0];
+    const hasProbes = snapshot.workloads.some(({ probe }) => probe !== undefined);
+    if (this.#readiness === undefined && !hasProbes) return;
+    this.#readiness ??= this.#load();
+    void this.#readiness.then((readiness) => {
+      if (!this.#isStopped) readiness.follow(snapshot);
+    });
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+    void this.#readiness?.then((readiness) => readiness.stop());
+  }
+
+  async #load(): Promise<Readiness> {
+    const { Readiness } = await import("./readiness.ts");
+    const { askApp } = await import("./run-probe.ts");
+    this.#loaded = new Readiness({
+      ...this.#deps,
+      tell: (request) => {
+        const addresses = this.#deps.hostAddresses().slice(0, ADDRESSES_MAX);
+        return this.#deps.tell({ ...request, addresses });
+      },
+      ask: (probe, timeoutMs) =>
+        askApp(probe, timeoutMs, { address: this.#address, mayExec: this.#mayExec }),
+    });
+    return this.#loaded;
+  }
+}

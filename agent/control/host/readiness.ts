@@ -1,0 +1,173 @@
+// Asks the apps of this host's workloads whether they are ready, as their probes want it, and tells the config server what changes. Callers then
+// leave out the endpoints that are not.
+
+import type { ReadinessProbe } from "../../api/schema/probe.ts";
+import type { Trouble } from "../../api/session/admin.ts";
+import type { ReadinessRequest } from "../../api/session/session.ts";
+import type { Timer, Timers } from "../../base/clock.ts";
+import type { Log } from "../../base/log.ts";
+import type { Result } from "../../base/result.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
+import type { RequestFailure } from "../client/server-client.ts";
+import type { AskApp } from "./run-probe.ts";
+
+export const RETRY_MS = 5_000;
+/** A server may have lost what it was told. */
+export const REPEAT_MS = 600_000;
+
+export interface ReadinessDeps {
+  readonly timers: Timers;
+  readonly log: Log;
+  readonly ask: AskApp;
+  tell(request: ReadinessRequest): Promise<Result<unknown, RequestFailure>>;
+}
+
+export class Readiness {
+  readonly #deps: ReadinessDeps;
+  readonly #watches = new Map<string, AppWatch>();
+  /** Gone from this host, which the server does not know yet. */
+  readonly #gone = new Set<string>();
+  #timer: Timer | undefined;
+  #isTelling = false;
+  #hasNews = false;
+
+  constructor(deps: ReadinessDeps) {
+    this.#deps = deps;
+  }
+
+  get troubles(): readonly Trouble[] {
+    return [...this.#watches].flatMap(([name, { isReady, reason }]) =>
+      isReady === true || reason === undefined
+        ? []
+        : {
+            found: `the app of ${name} is not ready: ${reason}`,
+            next: "see why its probe fails; callers leave this host out until then",
+          },
+    );
+  }
+
+  follow({ workloads }: Pick<Snapshot, "workloads">): void {
+    const wanted = new Map(
+      workloads.flatMap(({ namespace, name, probe }) =>
+        probe === undefined ? [] : [[`${namespace}/${name}`, probe]],
+      ),
+    );
+    for (const [name, watch] of this.#watches) {
+      const probe = wanted.get(name);
+      if (probe !== undefined && watch.isOf(probe)) continue;
+      watch.stop();
+      this.#watches.delete(name);
+      if (probe !== undefined) continue;
+      this.#gone.add(name);
+      this.#news();
+    }
+    for (const [name, probe] of wanted) {
+      if (this.#watches.has(name)) continue;
+      this.#gone.delete(name);
+      this.#watches.set(name, new AppWatch(name, probe, this.#deps, () => this.#news()));
+    }
+  }
+
+  stop(): void {
+    this.#timer?.cancel();
+    for (const watch of this.#watches.values()) watch.stop();
+    this.#watches.clear();
+  }
+
+  #news(): void {
+    this.#hasNews = true;
+    if (!this.#isTelling) void this.#tell();
+  }
+
+  async #tell(): Promise<void> {
+    this.#timer?.cancel();
+    this.#isTelling = true;
+    this.#hasNews = false;
+    const gone = [...this.#gone];
+    const named = (isReady: boolean): string[] =>
+      [...this.#watches].flatMap(([name, watch]) => (watch.isReady === isReady ? name : []));
+    const told = await this.#deps.tell({
+      ready: named(true),
+      unready: [...named(false), ...gone],
+    });
+    this.#isTelling = false;
+    if (told.ok) for (const name of gone) this.#gone.delete(name);
+    else this.#deps.log.debug("cannot tell the server which apps are ready", { ...told.error });
+    if (told.ok && this.#hasNews) void this.#tell();
+    else this.#timer = this.#deps.timers.after(waitAfter(told), () => void this.#tell());
+  }
+}
+
+function waitAfter(told: Result<unknown, RequestFailure>): number {
+  if (told.ok) return REPEAT_MS;
+  return told.error.is === "too_soon" ? told.error.retryAfterMs : RETRY_MS;
+}
+
+const positive = (given: number | undefined, otherwise: number): number => given || otherwise;
+
+/** The app of one workload. */
+class AppWatch {
+  readonly #name: string;
+  readonly #probe: ReadinessProbe;
+  readonly #text: string;
+  readonly #deps: ReadinessDeps;
+  readonly #changed: () => void;
+  #timer: Timer;
+  #isStopped = false;
+  /** Answers of one kind in a row. */
+  #successes = 0;
+  #failures = 0;
+  /** Undefined: too few answers yet. Until then the server's last verdict holds. */
+  isReady: boolean | undefined;
+  /** Why the last probe failed. */
+  reason: string | undefined;
+
+  constructor(name: string, probe: ReadinessProbe, deps: ReadinessDeps, changed: () => void) {
+    this.#name = name;
+    this.#probe = probe;
+    this.#text = JSON.stringify(probe);
+    this.#deps = deps;
+    this.#changed = changed;
+    const delayMs = (probe.initialDelaySeconds ?? 0) * 1_000;
+    this.#timer = deps.timers.after(delayMs, () => void this.#ask());
+  }
+
+  isOf(probe: ReadinessProbe): boolean {
+    return JSON.stringify(probe) === this.#text;
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+    this.#timer.cancel();
+  }
+
+  async #ask(): Promise<void> {
+    const { timeoutSeconds, periodSeconds } = this.#probe;
+    const reason = await this.#deps.ask(this.#probe, positive(timeoutSeconds, 1) * 1_000);
+    if (this.#isStopped) return;
+    this.#timer = this.#deps.timers.after(
+      positive(periodSeconds, 10) * 1_000,
+      () => void this.#ask(),
+    );
+    this.#hear(reason);
+  }
+
+  #hear(reason: string | undefined): void {
+    this.reason = reason;
+    const { successThreshold, failureThreshold } = this.#probe;
+    this.#successes = reason === undefined ? this.#successes + 1 : 0;
+    this.#failures = reason === undefined ? 0 : this.#failures + 1;
+    const isReady =
+      this.#successes >= positive(successThreshold, 1)
+        ? true
+        : this.#failures >= positive(failureThreshold, 3)
+          ? false
+          : this.isReady;
+    if (isReady === this.isReady) return;
+    this.isReady = isReady;
+    const about = { workload: this.#name, ...(reason === undefined ? {} : { reason }) };
+    if (isReady === true) this.#deps.log.info("the app is ready", about);
+    else this.#deps.log.warn("the app is not ready: callers leave this host out", about);
+    this.#changed();
+  }
+}

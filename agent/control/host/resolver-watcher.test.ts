@@ -1,0 +1,86 @@
+import { expect, test } from "bun:test";
+import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
+import type { Log } from "../../base/log.ts";
+import { type HostNames, HostNamesWatch } from "./resolver-watcher.ts";
+
+function world() {
+  const clock = new VirtualClock();
+  const host = { resolvers: ["10.0.0.53"], ofResolved: [] as string[], addresses: ["10.0.0.1"] };
+  const changes: HostNames[] = [];
+  const errors: string[] = [];
+  const watch = new HostNamesWatch(true, {
+    timers: clock,
+    log: {
+      warn: () => {},
+      info: () => {},
+      error: (text: string) => errors.push(text),
+    } as unknown as Log,
+    readResolvers: () => ({
+      ...{ listed: host.resolvers, ofResolved: host.ofResolved },
+      searchDomains: ["corp.example"],
+    }),
+    hostAddresses: () => host.addresses,
+    onChange: (names) => changes.push(names),
+  });
+  return { clock, host, changes, errors, watch };
+}
+
+test("a new resolver is answered for, and so is the former one, which programs ask that read resolv.conf only once", () => {
+  const { host, changes, watch } = world();
+  watch.look();
+  host.resolvers = ["192.168.7.1"];
+  watch.look();
+  watch.look();
+  expect(changes).toMatchObject([
+    { resolvers: ["192.168.7.1"], captured: ["192.168.7.1", "10.0.0.53"] },
+  ]);
+});
+
+test("a host that moves from network to network is answered for at its last eight resolvers", () => {
+  const { host, changes, watch } = world();
+  for (let i = 1; i <= 20; i++) {
+    host.resolvers = [`192.168.${i}.1`];
+    watch.look();
+  }
+  expect(changes.at(-1)?.captured).toHaveLength(8);
+  expect(changes.at(-1)?.captured[0]).toBe("192.168.20.1");
+});
+
+test("a file that is empty while it is rewritten changes nothing, one that stays empty does", () => {
+  const { clock, host, changes, watch } = world();
+  host.resolvers = [];
+  watch.look();
+  host.resolvers = ["10.0.0.53"];
+  clock.pass(5_000);
+  expect(changes).toEqual([]);
+  host.resolvers = [];
+  watch.look();
+  clock.pass(5_000);
+  expect(changes).toMatchObject([{ resolvers: [], captured: ["10.0.0.53"] }]);
+});
+
+test("an IPv6 address that comes later is noticed, and a resolver at an address of this host stands in for no other", () => {
+  const { host, changes, watch } = world();
+  host.addresses = ["10.0.0.1", "fd00::1", "10.0.0.53"];
+  watch.look();
+  expect(changes).toMatchObject([{ standIns: [], captured: ["10.0.0.53"], hasIpv6: true }]);
+});
+
+test("where programs ask systemd-resolved without DNS, its own questions are answered too, each by the server that it asked", () => {
+  const { host, changes, watch } = world();
+  host.resolvers = ["127.0.0.53"];
+  host.ofResolved = ["10.0.0.53", "10.8.0.1"];
+  watch.look();
+  expect(changes).toMatchObject([
+    { resolvers: host.ofResolved, standIns: [], captured: ["127.0.0.53", ...host.ofResolved] },
+  ]);
+});
+
+test("a resolver that cannot be answered for is told once, and those before it stay", () => {
+  const { host, changes, errors, watch } = world();
+  host.resolvers = ["fe80::1%eth0"];
+  watch.look();
+  watch.look();
+  expect(errors).toHaveLength(1);
+  expect(changes.at(-1)?.captured).toEqual(["10.0.0.53"]);
+});

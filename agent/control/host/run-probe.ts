@@ -1,0 +1,140 @@
+// One question to an app: is it ready? Each kind of probe has its own way to ask. Few hosts have probes, so agents load this file when one comes.
+import type { ReadinessProbe } from "../../api/schema/probe.ts";
+
+/** Undefined: it is ready. Else why not, in a few words. */
+export type AskApp = (probe: ReadinessProbe, timeoutMs: number) => Promise<string | undefined>;
+
+export interface AskingHost {
+  /** Of the host, as the mesh knows it. */
+  readonly address: string | undefined;
+  readonly mayExec: boolean;
+}
+
+type Ask = (end: AskEnd) => () => void;
+/** The outcome of a probe; called once. */
+type AskEnd = (reason: string | undefined) => void;
+
+export async function askApp(
+  probe: ReadinessProbe,
+  timeoutMs: number,
+  { address, mayExec }: AskingHost,
+): Promise<string | undefined> {
+  const { httpGet, tcpSocket, exec } = probe;
+  if (exec !== undefined)
+    return mayExec
+      ? within(timeoutMs, run(exec.command))
+      : "this agent runs no programs as probes: start it with --exec-probes";
+  const given = httpGet?.host ?? tcpSocket?.host;
+  const places = given === undefined ? ["127.0.0.1", address ?? "::1"] : [given];
+  let reason: string | undefined;
+  for (const place of places) {
+    reason = await within(timeoutMs, overNetwork(probe, place));
+    if (!REFUSED.test(reason ?? "")) break;
+  }
+  return reason;
+}
+
+function overNetwork({ httpGet, grpc, tcpSocket }: ReadinessProbe, host: string): Ask {
+  if (httpGet !== undefined) return getOver(httpGet, host);
+  return grpc === undefined ? connect(host, tcpSocket?.port ?? 0) : checkHealth(grpc, host);
+}
+
+/** Nothing listens at that address; the app may do so at another. */
+const REFUSED = /ECONNREFUSED|ConnectionRefused/;
+
+function within(timeoutMs: number, ask: Ask): Promise<string | undefined> {
+  return new Promise((resolve) => {
+    let stop: (() => void) | undefined;
+    const timer = setTimeout(() => end(`no answer within ${timeoutMs} ms`), timeoutMs);
+    const end: AskEnd = (reason) => {
+      clearTimeout(timer);
+      resolve(reason);
+      stop?.();
+    };
+    stop = ask(end);
+  });
+}
+
+const reasonOf = (error: NodeJS.ErrnoException): string => error.code ?? error.message;
+
+const connect =
+  (host: string, port: number): Ask =>
+  (end) => {
+    const socket = process.getBuiltinModule("node:net").connect({ host, port });
+    socket.on("connect", () => end(undefined)).on("error", (error) => end(reasonOf(error)));
+    return () => socket.destroy();
+  };
+
+const getOver =
+  (asked: NonNullable<ReadinessProbe["httpGet"]>, hostname: string): Ask =>
+  (end) => {
+    const { port, path = "/", scheme, httpHeaders = [] } = asked;
+    const headers = new Map([["user-agent", "ironmesh-probe"]]);
+    for (const { name, value = "" } of httpHeaders) headers.set(name.toLowerCase(), value);
+    const { request } = process.getBuiltinModule(scheme === "HTTPS" ? "node:https" : "node:http");
+    const options = { hostname, port, path, headers: Object.fromEntries(headers) };
+    const sent = request({ ...options, agent: false, rejectUnauthorized: false }, (response) => {
+      const { statusCode = 0 } = response;
+      end(statusCode >= 200 && statusCode < 400 ? undefined : `status ${statusCode}`);
+    });
+    sent.on("error", (error) => end(reasonOf(error)));
+    sent.end();
+    return () => sent.destroy();
+  };
+
+/** `HealthCheckRequest` within a message of gRPC: a name of at most 127 bytes has a length of one. */
+function healthRequest(service: string): Buffer {
+  const name = Buffer.from(service).subarray(0, 127);
+  const message =
+    name.length === 0 ? name : Buffer.concat([Buffer.from([0x0a, name.length]), name]);
+  return Buffer.concat([Buffer.from([0, 0, 0, 0, message.length]), message]);
+}
+/** Field 1 (`status`) is 1 (`SERVING`), behind the 5 bytes that begin a message. */
+const SERVING = Buffer.from([0, 0, 0, 0, 2, 0x08, 1]);
+
+const checkHealth =
+  ({ port, service = "" }: NonNullable<ReadinessProbe["grpc"]>, host: string): Ask =>
+  (end) => {
+    const authority = host.includes(":") ? `[${host}]` : host;
+    const session = process.getBuiltinModule("node:http2").connect(`http://${authority}:${port}`);
+    session.on("error", (error) => end(reasonOf(error)));
+    const stream = session.request({
+      ":method": "POST",
+      ":path": "/grpc.health.v1.Health/Check",
+      "content-type": "application/grpc",
+      te: "trailers",
+    });
+    let answer = Buffer.alloc(0);
+    stream
+      .on("data", (bytes: Buffer) => {
+        answer = Buffer.concat([answer, bytes]).subarray(0, 64);
+      })
+      .on("error", (error) => end(reasonOf(error)))
+      .on("end", () => end(answer.equals(SERVING) ? undefined : "does not say SERVING"));
+    stream.end(healthRequest(service));
+    return () => session.destroy();
+  };
+
+/** The agent may change the host's firewall; what it starts for a probe may not. */
+const WITHOUT_PRIVILEGES = ["setpriv", "--no-new-privs", "--ambient-caps=-all", "--inh-caps=-all"];
+
+const run =
+  (command: readonly string[]): Ask =>
+  (end) => {
+    const [program = "", ...words] = [...WITHOUT_PRIVILEGES, "--", ...command];
+    const child = process.getBuiltinModule("node:child_process").spawn(program, words, {
+      stdio: "ignore",
+      detached: true, // a group of its own, so that its children end with it
+      env: { PATH: "/usr/local/bin:/usr/bin:/bin", LC_ALL: "C" },
+    });
+    child.on("error", (error) => end(reasonOf(error)));
+    child.on("exit", (code) => end(code === 0 ? undefined : `exit code ${code}`));
+    return () => {
+      if (child.exitCode !== null || child.pid === undefined) return;
+      try {
+        process.kill(-child.pid, "SIGKILL");
+      } catch {
+        // It has just ended.
+      }
+    };
+  };

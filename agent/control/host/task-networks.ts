@@ -1,0 +1,150 @@
+// Gives the data threads the addresses of tasks on container bridges, together with the names from Docker and podman. No runtime knows an
+// address that CNI assigned, so the kernel is asked (agent/os/host/network-namespaces.ts). An address leaves with its veth, whatever the server says.
+import type { Timer, Timers } from "../../base/clock.ts";
+import type { NetworkOwner, OwnNetwork } from "../../os/host/network-namespaces.ts";
+import type { ContainerNames } from "../../policy/lookup/container-networks.ts";
+import { cgroupsOf, containersOf, mayHaveNetwork } from "../../policy/lookup/process-selectors.ts";
+import type { LocalWorkload, Snapshot } from "../../policy/snapshot.ts";
+
+/** Shorter than the time for which a call from an unknown address waits (agent/proxy/context/container-callers.ts). */
+const LOOK_EVERY_MS = 1_000;
+/** After this many looks, calls stop waiting for a task that does not start. */
+export const LOOKS_FOR_TASK_MAX = 600;
+/** The same for a task that has a process and no address: Mesos starts the process first, and CNI builds its network in steps. */
+export const LOOKS_FOR_NETWORK_MAX = 20;
+
+export interface TaskNetworksDeps {
+  readonly timers: Timers;
+  read(owners: readonly NetworkOwner[]): readonly OwnNetwork[];
+  /** Undefined: the container has an address from its runtime, or does not run. */
+  cgroupOfContainer(name: string): string | undefined;
+  /** To the data threads. */
+  tell(names: ContainerNames): void;
+}
+
+type Found = OwnNetwork & { readonly name: string };
+
+export class TaskNetworks {
+  readonly #deps: TaskNetworksDeps;
+  #workloads: readonly LocalWorkload[] = [];
+  #ofRuntimes: ContainerNames = { containers: [], isLive: true };
+  /** Looks that are left for each workload without an address, by its name and state. */
+  #looksLeft: ReadonlyMap<string, number> = new Map();
+  #told = JSON.stringify(this.#ofRuntimes);
+  #timer: Timer | undefined;
+  #isStopped = false;
+  /** Workloads, as `NAMESPACE/NAME`, that the kernel shows on a bridge. */
+  bridged: readonly string[] = [];
+  /** Workloads that run and cannot call as their identity, a sentence each. */
+  conflicts: readonly string[] = [];
+
+  constructor(deps: TaskNetworksDeps) {
+    this.#deps = deps;
+  }
+
+  follow({ workloads }: Pick<Snapshot, "workloads">): void {
+    this.#workloads = workloads.filter(mayHaveNetwork);
+    this.look();
+  }
+
+  hear(ofRuntimes: ContainerNames): void {
+    this.#ofRuntimes = ofRuntimes;
+    this.look();
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+    this.#timer?.cancel();
+  }
+
+  /** Also call it when the host's links change. */
+  look(): void {
+    if (this.#isStopped) return;
+    this.#timer?.cancel();
+    const owners = this.#workloads.flatMap((workload) => this.#ownerOf(workload) ?? []);
+    const networks = owners.length === 0 ? [] : this.#deps.read(owners);
+    const found = owners.flatMap(({ name }, i) => (networks[i] ? { name, ...networks[i] } : []));
+    const { claims, conflicts } = claimsOf(found, this.#holders());
+    this.conflicts = conflicts;
+    this.bridged = found.flatMap(({ name, is }) => (is === "bridged" ? name : []));
+    const isAwaited = this.#awaits(found);
+    const asksRuntimes = this.#workloads.some((workload) => containersOf(workload).length > 0);
+    const names = {
+      containers: [...this.#ofRuntimes.containers, ...claims],
+      isLive:
+        isAwaited || this.#workloads.length === 0 || (asksRuntimes && this.#ofRuntimes.isLive),
+    };
+    const text = JSON.stringify(names);
+    if (text !== this.#told) this.#deps.tell(names);
+    this.#told = text;
+    if (owners.length > 0) this.#timer = this.#deps.timers.after(LOOK_EVERY_MS, () => this.look());
+  }
+
+  /** Counts this look. True: some workload may get its address in a moment. */
+  #awaits(found: readonly Found[]): boolean {
+    const pending = found.filter((one) => one.is !== "bridged" || one.addresses.length === 0);
+    this.#looksLeft = new Map(
+      pending.map(({ name, is }) => {
+        const key = `${name} ${is}`;
+        const max = is === "absent" ? LOOKS_FOR_TASK_MAX : LOOKS_FOR_NETWORK_MAX;
+        return [key, (this.#looksLeft.get(key) ?? max) - 1];
+      }),
+    );
+    return [...this.#looksLeft.values()].some((left) => left >= 0);
+  }
+
+  /** Workloads by the address that a runtime gave their container. The data threads take the first, also before the kernel's claims. */
+  #holders(): ReadonlyMap<string, string> {
+    const byContainer = new Map(
+      this.#workloads.flatMap((one) =>
+        containersOf(one).map((container) => [container, `${one.namespace}/${one.name}`] as const),
+      ),
+    );
+    const holders = new Map<string, string>();
+    for (const [container, address] of this.#ofRuntimes.containers) {
+      const holder = byContainer.get(container);
+      if (holder !== undefined && !holders.has(address)) holders.set(address, holder);
+    }
+    return holders;
+  }
+
+  /** Undefined: only a runtime can know its address. */
+  #ownerOf(workload: LocalWorkload): (NetworkOwner & { readonly name: string }) | undefined {
+    const { namespace, name, selector, task } = workload;
+    const cgroups = [
+      ...cgroupsOf(workload),
+      ...containersOf(workload).flatMap((one) => this.#deps.cgroupOfContainer(one) ?? []),
+    ];
+    if (cgroups.length === 0 && selector.is === "container") return undefined;
+    return { name: `${namespace}/${name}`, cgroups, networkNamespace: task?.networkNamespace };
+  }
+}
+
+/** An address that two workloads share goes to neither, unless a runtime gave it to one: its packets do not show which of them calls. */
+function claimsOf(found: readonly Found[], holders: ReadonlyMap<string, string>) {
+  const all = found.flatMap((one) =>
+    one.is === "bridged" ? one.addresses.map((address) => [one.name, address] as const) : [],
+  );
+  const byAddress = Map.groupBy(all, ([, address]) => address);
+  const refusalOf = ([name, address]: (typeof all)[number]): string | undefined => {
+    const holder = holders.get(address);
+    if (holder === name) return undefined;
+    if (holder !== undefined)
+      return `workload ${name}: its address ${address} belongs to a container of ${holder}, so it calls as that workload`;
+    const rival = byAddress.get(address)?.find(([other]) => other !== name)?.[0];
+    return rival === undefined
+      ? undefined
+      : `workload ${name}: ${rival} has its address ${address} too, so neither calls as its identity`;
+  };
+  const conflicts = [
+    ...all.flatMap((claim) => refusalOf(claim) ?? []),
+    ...found.flatMap((one) => {
+      if (one.is === "routed")
+        return `workload ${one.name}: its network has no bridge of containers only, so it calls in plaintext and without an identity`;
+      return one.is === "bridged" && one.addresses.length === 0
+        ? `workload ${one.name}: the kernel shows no address of its network (needs Linux 4.20), so it calls as its host`
+        : [];
+    }),
+  ];
+  return { claims: all.filter((claim) => refusalOf(claim) === undefined), conflicts };
+}

@@ -1,0 +1,359 @@
+// `meshctl join`: how a host becomes a member. Trust begins with the token, which pins the root by its SHA-256. So: look
+// at the server's chain without sending anything; take the root out of it only if it is the pinned one; then connect anew, fully
+// verified under that root, and only then show the secret.
+import { rm } from "node:fs/promises";
+import { hostname } from "node:os";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import type { ConnectionOptions, DetailedPeerCertificate } from "node:tls";
+import { hostIdentity, parseSpiffeId } from "../../api/schema/spiffe.ts";
+import { isNamePattern, matchesPattern, parseJoinToken } from "../../api/session/join-token.ts";
+import type { JoinRequest, JoinResponse, JoinToken } from "../../api/session/session.ts";
+import { Backoff } from "../../base/backoff.ts";
+import { SeededRandom } from "../../base/clock.ts";
+import type { Log } from "../../base/log.ts";
+import { err, ok, type Result } from "../../base/result.ts";
+import { removeDurably, writeDurably } from "../../os/files/atomic-file.ts";
+import { sha256OfCertificate } from "../../pki/pem.ts";
+import { postJson, type RequestFailure } from "../client/server-client.ts";
+import { serverTls, uriIn } from "../client/server-tls.ts";
+import { type HostState, readHostState, writeHostState, writeTrust } from "../state/host-state.ts";
+import { PkiCertificateMaker } from "./csr.ts";
+import { namesFor } from "./group-names.ts";
+import { DiskIdentityFiles } from "./identity-files.ts";
+import { attemptedName, attemptOf, forgetAttempt } from "./join-attempt.ts";
+
+export interface JoinRefusal {
+  readonly code:
+    | "bad_token"
+    | "cannot_write"
+    | "wrong_clock"
+    | "token_expired"
+    | "wrong_ca"
+    | "not_a_config_server"
+    | "unreachable"
+    | "refused"
+    | "bad_name"
+    | "name_taken"
+    | "group_full"
+    | "bad_answer"
+    | "joined_as_another";
+  readonly message: string;
+  /** What to do. */
+  readonly next: string;
+  /** Present: the server is there but busy. The least time to wait before the next try. */
+  readonly retryAfterMs?: number;
+}
+
+export interface JoinDeps {
+  wallMs(): number;
+  readonly log: Log;
+}
+
+/** With a group token the host proposes its name. */
+export interface NameChoice {
+  /** This name and no other. */
+  readonly name?: string | undefined;
+  /** The name that this machine had before. It is kept if it fits the token and is free. Default: the one in the state directory. */
+  readonly previous?: string | undefined;
+}
+
+const NEW_TOKEN = "ask an operator for a new token: meshctl token create --host HOST";
+const PEEK_TIMEOUT_MS = 5_000;
+/** An autoscaler starts hundreds of hosts at once, so a busy server is tried again. */
+const BUSY_TRIES = 6;
+const BUSY_BACKOFF = { baseMs: 1_000, maxMs: 16_000 };
+const BUSY_WAIT_MAX_MS = 60_000;
+const CHAIN_CERTIFICATES_MAX = 10;
+/** As much as a host's own identity takes. */
+const TRIAL_BYTES = 8_192;
+
+/** Tries the token's servers in turn. When it resolves with ok, all is on disk and the agent can start. */
+export async function joinHost(
+  tokenText: string,
+  stateDir: string,
+  deps: JoinDeps,
+  choice: NameChoice = {},
+): Promise<Result<HostState, JoinRefusal>> {
+  const token = parseJoinToken(tokenText);
+  if (!token.ok) return err({ code: "bad_token", message: token.error, next: NEW_TOKEN });
+  const { host: allowed } = token.value;
+  const isGroup = isNamePattern(allowed);
+  const { name } = choice;
+  if (name !== undefined && !(isGroup ? matchesPattern(allowed, name) : name === allowed)) {
+    const message = `the token is for ${allowed}, and ${JSON.stringify(name)} does not match that`;
+    return err({ code: "bad_name", message, next: "choose another --name, or leave it out" });
+  }
+  const nowMs = deps.wallMs();
+  if (nowMs > token.value.expiresAtMs) {
+    const expired = new Date(token.value.expiresAtMs).toISOString();
+    return err({
+      code: "token_expired",
+      message: `the token expired at ${expired}, and it is ${new Date(nowMs).toISOString()} by this host's clock`,
+      next: `if that is not the time, set the clock; else ${NEW_TOKEN}`,
+    });
+  }
+  // The token is good for one use, so a disk that cannot keep the host's keys must be noticed before.
+  const written = await tryWriting(stateDir);
+  if (!written.ok) return written;
+  const before = await readHostState(stateDir).catch(() => undefined); // damaged: it is written anew
+  if (isGroup) return joinGroup(token.value, stateDir, deps, { previous: before?.host, ...choice });
+  if (before !== undefined && before.host !== token.value.host) {
+    const message = `this host joined as ${before.host}; the token is for ${token.value.host}`;
+    const next = `use a token for ${before.host}, or remove ${stateDir} first`;
+    return err({ code: "joined_as_another", message, next });
+  }
+  return joinByAny(token.value, stateDir, deps);
+}
+
+/** Tries one name after the other until the server finds one free. */
+async function joinGroup(
+  token: JoinToken,
+  stateDir: string,
+  deps: JoinDeps,
+  { name, previous }: NameChoice,
+): Promise<Result<HostState, JoinRefusal>> {
+  const known = [await attemptedName(stateDir, token.secret), previous];
+  const [first = "", ...others] =
+    name === undefined
+      ? namesFor(token.host, known, hostname(), () => crypto.randomUUID().slice(0, 6))
+      : [name];
+  let joined = await joinByAny({ ...token, host: first }, stateDir, deps);
+  for (const host of others) {
+    if (joined.ok || joined.error.code !== "name_taken") break;
+    joined = await joinByAny({ ...token, host }, stateDir, deps);
+  }
+  return joined;
+}
+
+async function tryWriting(stateDir: string): Promise<Result<void, JoinRefusal>> {
+  try {
+    for (const directory of [stateDir, join(stateDir, "identities")]) {
+      const path = join(directory, "join-trial");
+      await writeDurably(path, " ".repeat(TRIAL_BYTES));
+      await removeDurably(path);
+    }
+    return ok(undefined);
+  } catch (cause) {
+    const { code = "", message } = cause as NodeJS.ErrnoException;
+    const isForRoot = code === "EACCES" || code === "EPERM";
+    return err({
+      code: "cannot_write",
+      message: `this host's keys cannot be kept in ${stateDir}: ${message}. The token was not used`,
+      next: isForRoot
+        ? "join as root: sudo meshctl join -; or choose another --state-dir"
+        : "make room, or choose another --state-dir; then join with the same token",
+    });
+  }
+}
+
+async function joinByAny(
+  token: JoinToken,
+  stateDir: string,
+  deps: JoinDeps,
+): Promise<Result<HostState, JoinRefusal>> {
+  const [seed = 0] = crypto.getRandomValues(new Int32Array(1));
+  const backoff = new Backoff(BUSY_BACKOFF, new SeededRandom(seed));
+  for (let tries = 1; ; tries++) {
+    const joined = await joinByEach(token, stateDir, deps);
+    if (joined.ok || tries === BUSY_TRIES) return joined;
+    const { retryAfterMs = Number.POSITIVE_INFINITY, message: reason } = joined.error;
+    if (retryAfterMs > BUSY_WAIT_MAX_MS) return joined;
+    const afterMs = Math.round(retryAfterMs + backoff.nextMs());
+    deps.log.warn("the config server is busy; trying again", { reason, afterMs });
+    await sleep(afterMs);
+  }
+}
+
+async function joinByEach(
+  token: JoinToken,
+  stateDir: string,
+  deps: JoinDeps,
+): Promise<Result<HostState, JoinRefusal>> {
+  const reasons: string[] = [];
+  const waits: number[] = [];
+  for (const server of token.servers) {
+    const joined = await joinBy(server, token, stateDir, deps);
+    if (joined.ok || joined.error.code !== "unreachable") return joined;
+    reasons.push(`${server}: ${joined.error.message}`);
+    if (joined.error.retryAfterMs !== undefined) waits.push(joined.error.retryAfterMs);
+  }
+  return err({
+    code: "unreachable",
+    message: `no config server of the token answers (${reasons.join("; ")})`,
+    next: "check that the server runs and that this host may reach it; then join again with the same token",
+    ...(waits.length === 0 ? {} : { retryAfterMs: Math.min(...waits) }),
+  });
+}
+
+async function joinBy(
+  server: string,
+  token: JoinToken,
+  stateDir: string,
+  deps: JoinDeps,
+): Promise<Result<HostState, JoinRefusal>> {
+  const seen = await peek(new URL(server));
+  if (!seen.ok) return seen;
+  const anchor = findAnchor(seen.value, token, server);
+  if (!anchor.ok) return anchor;
+  const wrong = refuseClock(seen.value, server, deps.wallMs());
+  if (wrong !== undefined) return err(wrong);
+  const { trustDomain, root } = anchor.value;
+  const maker = new PkiCertificateMaker({ trustDomain }, deps);
+  const identity = hostIdentity(trustDomain, token.host);
+  const { secret } = token;
+  const { csrPem, keyPem } = await attemptOf(stateDir, { secret, identity }, () =>
+    maker.createCsr(identity),
+  );
+  const wallMs = deps.wallMs();
+  const request: JoinRequest = { secret, host: token.host, csr: csrPem, wallMs };
+  const tls = serverTls({ trustDomain, roots: [root] }, undefined);
+  const answer = await postJson(new URL("/v1/join", server), request, tls);
+  if (!answer.ok) return err(refusalOf(answer.error));
+  const response = readResponse(answer.value);
+  const roots = response?.trustBundle ?? [];
+  const hasPinned = roots.some((pem) => sha256OfCertificate(pem) === token.caSha256);
+  const checked = await maker.check({ identity, keyPem }, response?.certificates ?? [], [root]);
+  if (response === undefined || !checked.ok || response.host !== token.host || !hasPinned) {
+    const why = checked.ok ? "of an unknown form" : checked.error;
+    const message = `the server's answer is not what a config server gives: ${why}`;
+    return err({ code: "bad_answer", message, next: NEW_TOKEN });
+  }
+  const { certificates } = response;
+  const issuedAtMs = deps.wallMs();
+  const { notAfterMs } = checked.value;
+  await writeTrust(stateDir, { trustDomain, roots });
+  const files = new DiskIdentityFiles({ stateDir }, deps);
+  // A host that joins again may have another CA or another grant: what it held before is asked for anew.
+  await rm(join(stateDir, "identities"), { recursive: true, force: true });
+  await files.write({ identity, certificates, keyPem, issuedAtMs, notAfterMs });
+  const state = { host: token.host, trustDomain, servers: token.servers, joinedAtMs: issuedAtMs };
+  await writeHostState(stateDir, state); // After all others: it is what says that the host joined.
+  await forgetAttempt(stateDir);
+  return ok(state);
+}
+
+interface Seen {
+  /** PEM, leaf first, as far as the server sent it. */
+  readonly chain: readonly string[];
+  readonly identity: string | undefined;
+  /** Of the leaf. */
+  readonly validMs: readonly [from: number, to: number];
+}
+
+/** Looks at who answers. Unverified on purpose: nothing is sent on this connection, and nothing it shows is believed. */
+async function peek(url: URL): Promise<Result<Seen, JoinRefusal>> {
+  const { connect } = await import("node:tls");
+  const host = url.hostname.replace(/^\[|\]$/g, "");
+  const options: ConnectionOptions = {
+    host,
+    port: Number(url.port || 443),
+    minVersion: "TLSv1.3",
+    rejectUnauthorized: false,
+  };
+  return new Promise((resolve) => {
+    const socket = connect(options, () => {
+      const leaf = socket.getPeerCertificate(true);
+      const validMs = [Date.parse(leaf.valid_from), Date.parse(leaf.valid_to)] as const;
+      finish(ok({ chain: chainOf(leaf), identity: uriIn(leaf.subjectaltname ?? ""), validMs }));
+    });
+    let isConnected = false;
+    // A server that accepts a connection and then stalls or cuts it is overloaded, or throttles this address.
+    const fail = (message: string): void => finish(err(unreachable(message, isConnected)));
+    const deadline = setTimeout(
+      () => fail(`no answer within ${PEEK_TIMEOUT_MS} ms`),
+      PEEK_TIMEOUT_MS,
+    );
+    const finish = (result: Result<Seen, JoinRefusal>): void => {
+      clearTimeout(deadline);
+      socket.destroy();
+      resolve(result);
+    };
+    socket.on("connect", () => {
+      isConnected = true;
+    });
+    socket.on("error", ({ message, code }: NodeJS.ErrnoException) =>
+      finish(err(unreachable(message || code || "failed", code === "ECONNRESET"))),
+    );
+    socket.on("close", () => fail("the connection closed before TLS was up"));
+  });
+}
+
+function unreachable(message: string, isBusy: boolean, retryAfterMs = 0): JoinRefusal {
+  return { code: "unreachable", message, next: "", ...(isBusy ? { retryAfterMs } : {}) };
+}
+
+function chainOf(leaf: DetailedPeerCertificate): string[] {
+  const chain: string[] = [];
+  let at: DetailedPeerCertificate | undefined = leaf;
+  while (at?.raw !== undefined && chain.length < CHAIN_CERTIFICATES_MAX) {
+    const base64 = at.raw.toString("base64").replace(/.{1,64}/g, "$&\n");
+    chain.push(`-----BEGIN CERTIFICATE-----\n${base64}-----END CERTIFICATE-----\n`);
+    at = at.issuerCertificate === at ? undefined : at.issuerCertificate;
+  }
+  return chain;
+}
+
+/** The pinned root, if the server showed it. The trust domain is what the server says it is, and holds only if its certificate
+ *  proves under that root to be this trust domain's config server: serverTls checks it before the secret is sent. */
+function findAnchor(
+  seen: Seen,
+  token: JoinToken,
+  server: string,
+): Result<{ trustDomain: string; root: string }, JoinRefusal> {
+  const root = seen.chain.find((pem) => sha256OfCertificate(pem) === token.caSha256);
+  if (root === undefined) {
+    const shown = sha256OfCertificate(seen.chain.at(-1) ?? "") ?? "none";
+    return err({
+      code: "wrong_ca",
+      message: `${server} does not show the CA that the token pins: the token says ${token.caSha256}, the server ${shown}. Nothing was sent to it`,
+      next: "if the server was set up anew, ask for a new token; if not, somebody else is answering on its address",
+    });
+  }
+  const identity = parseSpiffeId(seen.identity ?? "");
+  if (!identity.ok) {
+    const message = `${server} has no SPIFFE ID: it is no config server. Nothing was sent to it`;
+    return err({
+      code: "not_a_config_server",
+      message,
+      next: "check the server's address in the token",
+    });
+  }
+  return ok({ trustDomain: identity.value.trustDomain, root });
+}
+
+/** A certificate that is not valid now makes TLS fail, which says nothing of clocks. */
+function refuseClock(
+  { validMs: [from, to] }: Seen,
+  server: string,
+  nowMs: number,
+): JoinRefusal | undefined {
+  if (!(nowMs < from || nowMs > to)) return undefined;
+  const [begin, end, now] = [from, to, nowMs].map((ms) => new Date(ms).toISOString());
+  return {
+    code: "wrong_clock",
+    message: `it is ${now} by this host's clock, and the certificate of ${server} is valid from ${begin} to ${end}. The token was not used`,
+    next: "set this host's clock (timedatectl set-ntp true), then join with the same token; if it is right, look at the server's",
+  };
+}
+
+function refusalOf(failure: RequestFailure): JoinRefusal {
+  if (failure.is === "too_soon") return unreachable(failure.reason, true, failure.retryAfterMs);
+  if (failure.is === "unreachable") return unreachable(failure.reason, failure.isBusy === true);
+  const message = `the config server refuses (${failure.code}): ${failure.message}`;
+  const code =
+    failure.code === "name_taken" || failure.code === "group_full" ? failure.code : "refused";
+  return { code, message, next: failure.next ?? NEW_TOKEN };
+}
+
+function readResponse(value: unknown): JoinResponse | undefined {
+  const { host, trustDomain, certificates, trustBundle } = (value ?? {}) as {
+    readonly [name: string]: unknown;
+  };
+  if (typeof host !== "string" || typeof trustDomain !== "string") return undefined;
+  if (!isTexts(certificates) || !isTexts(trustBundle)) return undefined;
+  return { host, trustDomain, certificates, trustBundle };
+}
+
+const isTexts = (value: unknown): value is readonly string[] =>
+  Array.isArray(value) && value.every((text) => typeof text === "string");

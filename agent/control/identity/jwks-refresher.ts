@@ -1,0 +1,182 @@
+// Keys of token issuers as this host knows them: fetched once for all threads, and again every few minutes. The last good set stays in use
+// while an issuer is away, also over a restart. Where the host cannot reach an issuer, its config server asks for it.
+
+import type { PublicKey } from "../../api/security/jwks.ts";
+import type { Trouble } from "../../api/session/admin.ts";
+import type { Clock, Random, Timer, Timers } from "../../base/clock.ts";
+import type { Log } from "../../base/log.ts";
+import type { Result } from "../../base/result.ts";
+import type { ToldKeys } from "../../policy/jwt/jwks-cache.ts";
+import type { LocalWorkload, Snapshot } from "../../policy/snapshot.ts";
+
+/** Keys that an issuer took back are used no longer than this. */
+export const REFRESH_MS = 300_000;
+/** After a failure, and between questions for keys that were not there: doubled each time, up to ASK_MS_MAX. */
+export const ASK_MS_MIN = 1_000;
+const ASK_MS_MAX = 60_000;
+
+export interface KeyStore {
+  /** What was written last, by URL; empty: nothing that can be read. */
+  read(): Promise<Readonly<Record<string, readonly PublicKey[]>>>;
+  write(keys: Readonly<Record<string, readonly PublicKey[]>>): Promise<void>;
+}
+
+export interface IssuerKeyDeps {
+  readonly clock: Clock;
+  readonly timers: Timers;
+  readonly random: Random;
+  readonly log: Log;
+  readonly store: KeyStore;
+  fetch(url: string, timeoutMs: number): Promise<Result<readonly PublicKey[], string>>;
+  /** To all data threads. */
+  tell(keys: readonly ToldKeys[]): void;
+}
+
+interface Source {
+  readonly url: string;
+  timeoutMs: number;
+  keys: readonly PublicKey[] | undefined;
+  failure: string | undefined;
+  isAsking: boolean;
+  /** Questions in a row that brought nothing new. */
+  fruitless: number;
+  askedMs: number;
+  timer: Timer | undefined;
+}
+
+export class IssuerKeyBoard {
+  readonly #deps: IssuerKeyDeps;
+  readonly #sources = new Map<string, Source>();
+  #stored: Promise<Readonly<Record<string, readonly PublicKey[]>>> | undefined;
+
+  constructor(deps: IssuerKeyDeps) {
+    this.#deps = deps;
+  }
+
+  /** Before the threads get the snapshot: what they ask for by it is known then. */
+  follow({ workloads }: Pick<Snapshot, "workloads">): void {
+    const wanted = sourcesOf(workloads);
+    for (const [url, { timer }] of this.#sources) {
+      if (wanted.has(url)) continue;
+      timer?.cancel();
+      this.#sources.delete(url);
+    }
+    for (const [url, timeoutMs] of wanted) {
+      const known = this.#sources.get(url);
+      if (known !== undefined) known.timeoutMs = timeoutMs;
+      else void this.#begin(url, timeoutMs);
+    }
+  }
+
+  async #begin(url: string, timeoutMs: number): Promise<void> {
+    const source: Source = {
+      url,
+      timeoutMs,
+      keys: undefined,
+      failure: undefined,
+      isAsking: true,
+      fruitless: 0,
+      askedMs: 0,
+      timer: undefined,
+    };
+    this.#sources.set(url, source);
+    this.#stored ??= this.#deps.store.read();
+    source.keys = (await this.#stored)[url];
+    if (source.keys !== undefined) this.#deps.tell([toldOf(source)]);
+    await this.#ask(source);
+  }
+
+  /** Some token names a key that the threads do not know. Always answered, by new keys or the same. */
+  wanted(url: string): void {
+    const source = this.#sources.get(url);
+    if (source === undefined)
+      this.#deps.tell([{ url, keys: undefined }]); // of a snapshot that is over
+    else if (source.isAsking)
+      return; // the answer goes to all
+    else if (this.#deps.clock.nowMs() < source.askedMs + pauseOf(source))
+      this.#deps.tell([toldOf(source)]);
+    else void this.#ask(source);
+  }
+
+  async #ask(source: Source): Promise<void> {
+    const { clock, fetch, log, random, tell, timers } = this.#deps;
+    const { url } = source;
+    source.timer?.cancel();
+    source.isAsking = true;
+    const found = await fetch(url, source.timeoutMs);
+    source.isAsking = false;
+    source.askedMs = clock.nowMs();
+    if (this.#sources.get(url) !== source) return;
+    const isNew = found.ok && JSON.stringify(found.value) !== JSON.stringify(source.keys);
+    source.fruitless = isNew ? 0 : source.fruitless + 1;
+    if (found.ok) {
+      if (source.failure !== undefined)
+        log.info("keys of a token issuer are fetched again", { url });
+      source.failure = undefined;
+      source.keys = found.value;
+      if (isNew) void this.#write();
+    } else {
+      if (source.failure === undefined)
+        log.warn("cannot fetch the keys of a token issuer", {
+          url,
+          reason: found.error,
+          inUse: source.keys === undefined ? "none: its tokens are refused" : "the last known keys",
+        });
+      source.failure = found.error;
+    }
+    tell([toldOf(source)]);
+    const againMs = found.ok ? REFRESH_MS * (0.9 + random.unit() / 10) : pauseOf(source);
+    source.timer = timers.after(againMs, () => void this.#ask(source));
+  }
+
+  async #write(): Promise<void> {
+    const known = [...this.#sources.values()].flatMap(({ url, keys }) =>
+      keys === undefined ? [] : [[url, keys] as const],
+    );
+    await this.#deps.store
+      .write(Object.fromEntries(known))
+      .catch((cause: unknown) =>
+        this.#deps.log.warn("cannot store the keys of token issuers", { cause: String(cause) }),
+      );
+  }
+
+  /** For a thread that is new. */
+  get told(): readonly ToldKeys[] {
+    return [...this.#sources.values()].filter(({ keys }) => keys !== undefined).map(toldOf);
+  }
+
+  /** Undefined: all issuers answer. */
+  get trouble(): Trouble | undefined {
+    const failed = [...this.#sources.values()].filter(({ failure }) => failure !== undefined);
+    const [first] = failed;
+    if (first === undefined) return undefined;
+    const more = failed.length > 1 ? ` (and those of ${failed.length - 1} more)` : "";
+    return {
+      found: `cannot fetch the keys of a token issuer${more}: ${first.failure}`,
+      next:
+        first.keys === undefined
+          ? "its tokens are refused. Let this host or the config server reach that URL, or write the keys into the RequestAuthentication (`jwks`)"
+          : "the last known keys are in use. Let this host or the config server reach that URL",
+    };
+  }
+
+  stop(): void {
+    for (const { timer } of this.#sources.values()) timer?.cancel();
+    this.#sources.clear();
+  }
+}
+
+const pauseOf = ({ fruitless }: Source): number =>
+  Math.min(ASK_MS_MAX, ASK_MS_MIN * 2 ** Math.max(0, fruitless - 1));
+
+const toldOf = ({ url, keys }: Source): ToldKeys => ({ url, keys });
+
+/** By URL, each with the longest time that a rule gives it. */
+function sourcesOf(workloads: readonly LocalWorkload[]): ReadonlyMap<string, number> {
+  const found = new Map<string, number>();
+  for (const { tokenRules = [] } of workloads)
+    for (const { keys } of tokenRules)
+      if (keys.is === "url")
+        found.set(keys.url, Math.max(keys.timeoutMs, found.get(keys.url) ?? 0));
+  return found;
+}

@@ -1,0 +1,35 @@
+// Keys of token issuers on disk, so that an agent verifies tokens after a restart while their issuer is away.
+import { join } from "node:path";
+import { isMapping } from "../../api/schema/metadata.ts";
+import { parseKeySet } from "../../api/security/jwks.ts";
+import { readIfThere, writeDurably } from "../../os/files/atomic-file.ts";
+import type { KeyStore } from "./jwks-refresher.ts";
+
+const BYTES_MAX = 16 * 1_048_576;
+
+/** `mayWrite`: false in an old process, because the state directory has one writer. */
+export function issuerKeyStore(stateDir: string, mayWrite = (): boolean => true): KeyStore {
+  const path = join(stateDir, "issuer-keys.json");
+  return {
+    read: async () => {
+      const text = await readIfThere(path, BYTES_MAX).catch(() => undefined);
+      return text === undefined ? {} : keysIn(text);
+    },
+    write: async (keys) => {
+      if (mayWrite()) await writeDurably(path, JSON.stringify(keys));
+    },
+  };
+}
+
+/** What cannot be read is fetched again. */
+function keysIn(text: string) {
+  try {
+    const found: unknown = JSON.parse(text);
+    const sets = Object.entries(isMapping(found) ? found : {}).map(([url, keys]) => {
+      return [url, parseKeySet(JSON.stringify({ keys })) ?? []] as const;
+    });
+    return Object.fromEntries(sets.filter(([, keys]) => keys.length > 0));
+  } catch {
+    return {};
+  }
+}

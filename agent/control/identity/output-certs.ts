@@ -1,0 +1,60 @@
+// `--output-certs`: keeps one workload's certificate in files, for a program that speaks mTLS itself. Istio calls this OUTPUT_CERTS.
+import { stat } from "node:fs/promises";
+import { join } from "node:path";
+import { accountOf } from "../../api/schema/spiffe.ts";
+import type { Trouble } from "../../api/session/admin.ts";
+import type { Timers } from "../../base/clock.ts";
+import type { Log } from "../../base/log.ts";
+import { writeDurably } from "../../os/files/atomic-file.ts";
+import type { ThreadKeys } from "../supervisor/thread-messages.ts";
+import { RetriedTask } from "./retried-task.ts";
+
+interface Wanted {
+  /** `NAMESPACE/ACCOUNT` */
+  readonly account: string;
+  readonly directory: string;
+}
+
+/** The directory's setgid bit chooses the group that reads the key. */
+const MODE = 0o640;
+
+export class OutputCerts {
+  readonly #wanted: Wanted;
+  readonly #task: RetriedTask;
+  #keys: ThreadKeys | undefined;
+
+  constructor(wanted: Wanted, deps: { timers: Timers; log: Log }) {
+    this.#wanted = wanted;
+    const words = {
+      found: `cannot write the certificate of ${wanted.account} to ${wanted.directory}`,
+      next: "see docs/metrics.md#scraping-by-mtls",
+    };
+    this.#task = new RetriedTask(words, () => this.#write(), deps);
+  }
+
+  useKeys(keys: ThreadKeys): void {
+    this.#keys = keys;
+    this.#task.request();
+  }
+
+  async #write(): Promise<void> {
+    const { account, directory } = this.#wanted;
+    const { identities = [], trustBundle = [] } = this.#keys ?? {};
+    const held = identities.find(({ identity }) => accountOf(identity) === account);
+    if (held === undefined) throw new Error("no Workload of this host has that account yet");
+    if (((await stat(directory)).mode & 0o022) !== 0)
+      throw new Error("group or others may write to the directory");
+    await writeDurably(join(directory, "root-cert.pem"), trustBundle.join(""), MODE);
+    // One file, so that a reader never pairs a new key with an old certificate.
+    const pem = [...held.certificates, held.keyPem].join("");
+    await writeDurably(join(directory, "cert-and-key.pem"), pem, MODE);
+  }
+
+  get trouble(): Trouble | undefined {
+    return this.#task.trouble;
+  }
+
+  stop(): void {
+    this.#task.stop();
+  }
+}

@@ -1,0 +1,48 @@
+// A background task that runs on request, one run at a time, and again after a failure. The last failure shows in `meshctl check`.
+import type { Trouble } from "../../api/session/admin.ts";
+import type { Timer, Timers } from "../../base/clock.ts";
+import type { Log } from "../../base/log.ts";
+
+const RETRY_MS = 30_000;
+
+export class RetriedTask {
+  readonly #words: Trouble;
+  readonly #run: () => Promise<void>;
+  readonly #deps: { readonly timers: Timers; readonly log: Log };
+  #queue = Promise.resolve();
+  #retry: Timer | undefined;
+  #isStopped = false;
+  trouble: Trouble | undefined;
+
+  /** `run` rejects with the reason, which is appended to `words.found`. */
+  constructor(words: Trouble, run: () => Promise<void>, deps: { timers: Timers; log: Log }) {
+    this.#words = words;
+    this.#run = run;
+    this.#deps = deps;
+  }
+
+  request(): void {
+    this.#isStopped = false;
+    this.#queue = this.#queue.then(() => this.#attempt());
+  }
+
+  async #attempt(): Promise<void> {
+    this.#retry?.cancel();
+    if (this.#isStopped) return;
+    try {
+      await this.#run();
+      this.trouble = undefined;
+    } catch (cause) {
+      const { found, next } = this.#words;
+      const reason = cause instanceof Error ? cause.message : String(cause);
+      if (this.trouble === undefined) this.#deps.log.warn(found, { reason, next });
+      this.trouble = { found: `${found}: ${reason}`, next };
+      if (!this.#isStopped) this.#retry = this.#deps.timers.after(RETRY_MS, () => this.request());
+    }
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+    this.#retry?.cancel();
+  }
+}

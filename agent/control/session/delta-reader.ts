@@ -1,0 +1,193 @@
+// The agent's side of deltas (agent/api/session/deltas.ts): builds the whole version from a delta, and checks it against the server's signature.
+// The result is a manifest of the flat form, so the config plane and the files on disk are the same for both forms.
+import {
+  applyPieces,
+  type DeltaMessage,
+  type PacksMessage,
+  type Piece,
+  PROOF_HASHES_MAX,
+  type SignedBatch,
+  SPEAKS_CHUNKS,
+  SPEAKS_DELTAS,
+  UNITS_MAX,
+} from "../../api/session/deltas.ts";
+import {
+  type Manifest,
+  MESSAGE_BYTES_MAX,
+  type SignedManifest,
+  UNIT_BYTES_MAX,
+  type Unit,
+} from "../../api/session/session.ts";
+import { err, ok, type Result } from "../../base/result.ts";
+import { CHAIN_LENGTH_MAX } from "../../pki/chain-length.ts";
+import { rootOf } from "../../pki/merkle-tree.ts";
+import { sha256Hex } from "../../pki/sha256.ts";
+import { chunksOf, digestOf, versionLeaf } from "../../pki/version-digest.ts";
+
+/** Units that came before their manifest or delta. */
+export const ARRIVED_BYTES_MAX = 256 * 1_048_576;
+/** After this many deltas in a row that did not fit, the next session asks for flat manifests. */
+const MISFITS_MAX = 2;
+
+/** Checks the signer and the signature, and returns the payload. */
+export type VerifySigned = (signed: SignedManifest) => Promise<Result<string, string>>;
+
+export interface ArrivedVersion {
+  readonly manifest: Manifest;
+  readonly signed: SignedManifest;
+  /** The new units, by hash. */
+  readonly arrived: ReadonlyMap<string, Unit>;
+}
+
+/** One for an agent's life. Every error means that the session must end. */
+export class DeltaReader {
+  readonly #host: string;
+  readonly #verify: VerifySigned;
+  #added: Unit[] = [];
+  #addedBytes = 0;
+  #certificates: readonly string[] = [];
+  #isServerFlat = false;
+  #misfits = 0;
+
+  constructor(host: string, verify: VerifySigned) {
+    this.#host = host;
+    this.#verify = verify;
+  }
+
+  /** Begins a session. Returns the hello's `units`, and the words to add to its `speaks`. */
+  greeting(hashes: readonly string[]): { units: readonly string[]; speaks: string[] } {
+    this.#takeAdded();
+    this.#certificates = [];
+    if (this.#misfits >= MISFITS_MAX) return { units: hashes, speaks: [] };
+    if (this.#isServerFlat) return { units: hashes, speaks: [SPEAKS_DELTAS] };
+    return { units: chunksOf(hashes), speaks: [SPEAKS_DELTAS, SPEAKS_CHUNKS] };
+  }
+
+  /** The server sent a flat manifest, so it may not read chunks. The next hello lists all hashes. */
+  heardManifest(): void {
+    this.#isServerFlat = true;
+    this.#misfits = 0;
+  }
+
+  /** Keeps new units for the next delta. Returns the error, if any. */
+  gather(packs: readonly string[]): string | undefined {
+    for (const pack of packs) {
+      const units = unpack(pack);
+      if (!units.ok) return units.error;
+      for (const unit of units.value) {
+        this.#added.push(unit);
+        this.#addedBytes += unit.body.length;
+      }
+      if (this.#addedBytes > ARRIVED_BYTES_MAX || this.#added.length > UNITS_MAX)
+        return "the server sent too many units for one version";
+    }
+    return undefined;
+  }
+
+  /** `base`: the hashes of the running version. */
+  async read(
+    delta: DeltaMessage,
+    base: readonly string[],
+  ): Promise<Result<ArrivedVersion, string>> {
+    const failure = this.gather(delta.packs);
+    const added = this.#takeAdded();
+    if (failure !== undefined) return err(failure);
+    const { epoch, version, digest, payload, signature } = delta;
+    const certificates = delta.certificates ?? this.#certificates;
+    this.#certificates = certificates;
+    const verified = await this.#verify({ payload, signature, certificates });
+    if (!verified.ok) return verified;
+    const batch = parseBatch(verified.value);
+    const host = this.#host;
+    if (batch?.root !== rootOf(versionLeaf(host, delta, digest), delta.proof))
+      return err(`the server's signature does not cover version ${version} for this host`);
+    const hashes = added.map(({ hash }) => hash);
+    const units = applyPieces(base, delta.pieces, hashes);
+    if (units === undefined || digestOf(units) !== digest) {
+      this.#misfits++;
+      return err(`the delta of version ${version} does not fit the running version`);
+    }
+    this.#misfits = 0;
+    this.#isServerFlat = false;
+    const manifest = { epoch, version, host, units, issuedAtMs: batch.issuedAtMs };
+    // The disk needs only the payload: a stored version is not verified again.
+    const signed = { payload: JSON.stringify(manifest), signature: "", certificates: [] };
+    return ok({ manifest, signed, arrived: new Map(added.map((unit) => [unit.hash, unit])) });
+  }
+
+  #takeAdded(): readonly Unit[] {
+    const added = this.#added;
+    this.#added = [];
+    this.#addedBytes = 0;
+    return added;
+  }
+}
+
+/** The units of one pack. It may inflate to MESSAGE_BYTES_MAX at most. */
+export function unpack(pack: string): Result<Unit[], string> {
+  let bytes: Buffer;
+  try {
+    bytes = process
+      .getBuiltinModule("node:zlib")
+      .inflateRawSync(Buffer.from(pack, "base64"), { maxOutputLength: MESSAGE_BYTES_MAX });
+  } catch {
+    return err("a pack of units is damaged or too large");
+  }
+  const units: Unit[] = [];
+  for (let from = 0; from < bytes.length; ) {
+    const feed = bytes.indexOf(10, from);
+    const to = feed < 0 ? bytes.length : feed;
+    if (to - from > UNIT_BYTES_MAX) return err("a unit is too large");
+    if (units.length === UNITS_MAX) return err("too many units at once");
+    const body = bytes.toString("utf8", from, to);
+    units.push({ hash: sha256Hex(body), body });
+    from = to + 1;
+  }
+  return ok(units);
+}
+
+type Fields = { readonly [name: string]: unknown };
+
+/** Reads a message of type `packs` or `delta`. */
+export function parseDeltaMessage(message: Fields): Result<PacksMessage | DeltaMessage, string> {
+  const { packs, epoch, version, digest, pieces, proof, payload, signature, certificates } =
+    message;
+  if (!isList(packs, UNITS_MAX, isText)) return err("a message without its packs");
+  if (message["type"] === "packs") return ok({ type: "packs", packs });
+  if (
+    !isCount(epoch) ||
+    !isCount(version) ||
+    !isHash(digest) ||
+    !isList(pieces, UNITS_MAX, isPiece)
+  )
+    return err("a delta without version, digest or pieces");
+  if (!isList(proof, PROOF_HASHES_MAX, isHash) || !isText(payload) || !isText(signature))
+    return err("a delta without proof, payload or signature");
+  if (certificates !== undefined && !isList(certificates, CHAIN_LENGTH_MAX, isText))
+    return err("a delta's certificates are malformed");
+  const signed = { proof, payload, signature, certificates };
+  return ok({ type: "delta", epoch, version, digest, pieces, packs, ...signed });
+}
+
+function parseBatch(payload: string): SignedBatch | undefined {
+  try {
+    const { root, issuedAtMs } = JSON.parse(payload) as Fields;
+    return isHash(root) && isCount(issuedAtMs) ? { root, issuedAtMs } : undefined;
+  } catch {
+    return undefined; // The payload is not a JSON object.
+  }
+}
+
+export const isCount = (value: unknown): value is number =>
+  typeof value === "number" && Number.isSafeInteger(value) && value >= 0;
+export const isHash = (value: unknown): value is string =>
+  typeof value === "string" && /^[0-9a-f]{64}$/.test(value);
+const isText = (value: unknown): value is string => typeof value === "string";
+const isPiece = (value: unknown): value is Piece =>
+  isCount(value) || (isList(value, 2, isCount) && value.length === 2);
+
+export const isList = <T>(
+  value: unknown,
+  lengthMax: number,
+  isItem: (item: unknown) => item is T,
+): value is T[] => Array.isArray(value) && value.length <= lengthMax && value.every(isItem);

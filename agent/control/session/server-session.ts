@@ -1,0 +1,482 @@
+// The agent's talk with the config server: one connection at a time, for as long as the agent lives.
+//
+//   waiting --timer--> connecting --onOpen, hello--> open --onClose, silence, nonsense--> waiting (back-off, next server)
+//
+// Sockets, time and chance are arguments, so that test/simulation runs it as it is. What it learns goes to the ConfigPlane, one
+// message after the other: a manifest is checked and compiled before the next message is read.
+
+import type { RolloutReport } from "../../api/ironmesh/rollout-status.ts";
+import type { Trouble } from "../../api/session/admin.ts";
+import { SPEAKS_CREDENTIALS } from "../../api/session/credentials.ts";
+import { type DecisionAnswer, SPEAKS_DECISIONS } from "../../api/session/decisions.ts";
+import type { DeltaMessage } from "../../api/session/deltas.ts";
+import type { EdgeReport } from "../../api/session/edges.ts";
+import { type MemberChange, SPEAKS_GOSSIP, speaksMembers } from "../../api/session/gossip.ts";
+import { type HostReport, SPEAKS_REPORTS } from "../../api/session/host-report.ts";
+import { SPEAKS_SERVERS } from "../../api/session/server-list.ts";
+import {
+  type AgentMessage,
+  COPY_CLOSE_CODE,
+  firstInCopyReason,
+  type Manifest,
+  NOT_ENTITLED_CLOSE_CODE,
+  type ServerMessage,
+  type SignedManifest,
+  type Unit,
+} from "../../api/session/session.ts";
+import {
+  SPEAKS_UPGRADES,
+  type UpgradeOrder,
+  type UpgradeReport,
+} from "../../api/session/upgrades.ts";
+import { SPEAKS_WATCHES, type WatchAnswer } from "../../api/session/watches.ts";
+import { type Clock, type Random, SLACK_MS, type Timer, type Timers } from "../../base/clock.ts";
+import type { Log } from "../../base/log.ts";
+import { ok, type Result } from "../../base/result.ts";
+import { type ConfigPlane, isAbandoned, reasonsOf } from "../config/applier.ts";
+import type { PoolList } from "../gossip/member-list.ts";
+import type { GivenCredentials } from "../identity/gateway-secrets.ts";
+import { RECONNECT_MAX_MS, ServerChoice } from "../state/server-choice.ts";
+import {
+  ARRIVED_BYTES_MAX,
+  type ArrivedVersion,
+  DeltaReader,
+  type VerifySigned,
+} from "./delta-reader.ts";
+import { parseServerMessage } from "./server-messages.ts";
+
+export interface Connection {
+  send(text: string): void;
+  ping(): void;
+  /** onClose need not follow. */
+  close(): void;
+}
+export interface ConnectionEvents {
+  /** The server's certificate and SPIFFE ID have been checked. */
+  onOpen(): void;
+  onText(text: string): void;
+  onPong(): void;
+  /** Last event; also of a connection that never opened. `closed`: as the server said it (RFC 6455 7.1.5). */
+  onClose(reason: string, closed?: { readonly code: number; readonly text: string }): void;
+}
+export interface Transport {
+  /** Events never come inside this call. */
+  connect(serverUrl: string, events: ConnectionEvents): Connection;
+}
+
+export interface SessionConfig {
+  readonly host: string;
+  readonly agentVersion: string;
+  /** See the hello message. */
+  readonly runs: readonly string[];
+  /** https URLs; tried in turn. */
+  readonly servers: readonly string[];
+}
+
+export interface SessionDeps {
+  readonly transport: Transport;
+  readonly plane: ConfigPlane;
+  verify(signed: SignedManifest): Promise<Result<Manifest, string>>;
+  /** Undefined: this agent asks for flat manifests. */
+  readonly verifySigned?: VerifySigned | undefined;
+  /** Undefined: this host takes no part, and says so. */
+  readonly pool?: Pick<PoolList, "tags" | "replace" | "apply"> | undefined;
+  /** Of what this host refused; undefined: it cannot be asked, and says so. */
+  explain?: ((id: string) => Promise<Result<DecisionAnswer, string>>) | undefined;
+  /** For `meshctl tap` and `meshctl logs`. Undefined: this agent cannot be watched. */
+  watch?: ((watch: unknown) => Promise<Result<WatchAnswer, string>>) | undefined;
+  /** For the dashboard. Undefined: this agent gives no report about itself. */
+  ownReport?: (() => Promise<HostReport>) | undefined;
+  /** Undefined: this agent accepts no upgrade orders. */
+  upgrade?: ((order: UpgradeOrder) => Result<UpgradeReport, string>) | undefined;
+  /** Undefined: this host keeps none, and says so. */
+  readonly credentials?: Pick<GivenCredentials, "hear" | "forgetParts"> | undefined;
+  /** Undefined: this agent learns of no servers beyond those of its config. */
+  readonly choice?: ServerChoice | undefined;
+  /** The server ended this host's membership during a session. */
+  onExpelled?: (() => void) | undefined;
+  readonly clock: Clock;
+  readonly timers: Timers;
+  readonly random: Random;
+  readonly log: Log;
+}
+
+export const PING_INTERVAL_MS = 1_000;
+/** Silence, pongs included, after which the server is taken for dead: noticed within 3 s, the interval included. */
+export const SILENCE_MAX_MS = 2_000;
+const UNASKED_DELTA = "the server sent a delta that this agent did not ask for";
+const NACK_REASONS_MAX = 32;
+const NACK_REASON_CHARS_MAX = 1_024;
+
+export interface SessionStatus {
+  readonly state: "stopped" | "waiting" | "connecting" | "open";
+  readonly server: string | undefined;
+  /** Monotonic; since when the state holds. */
+  readonly sinceMs: number;
+  readonly lastError: string | undefined;
+  readonly lastNack: readonly string[] | undefined;
+  /** Where the machine is that serves as this host: the server refuses this one as a copy of it. */
+  readonly copyOf: string | undefined;
+}
+
+/** One connection's own things: what belongs to an earlier one can never be taken for this one's. */
+interface Attempt {
+  connection: Connection | undefined;
+  readonly arrived: Map<string, Unit>;
+  arrivedBytes: number;
+  heardAtMs: number;
+  work: Promise<void>;
+}
+
+export class ServerSession {
+  readonly #config: SessionConfig;
+  readonly #deps: SessionDeps;
+  readonly #choice: ServerChoice;
+  readonly #deltas: DeltaReader | undefined;
+  #attempt: Attempt | undefined;
+  #timer: Timer | undefined;
+  #status: SessionStatus = {
+    state: "stopped",
+    server: undefined,
+    sinceMs: 0,
+    lastError: undefined,
+    lastNack: undefined,
+    copyOf: undefined,
+  };
+
+  constructor(config: SessionConfig, deps: SessionDeps) {
+    this.#config = config;
+    this.#deps = deps;
+    this.#deltas = deps.verifySigned && new DeltaReader(config.host, deps.verifySigned);
+    this.#choice = deps.choice ?? new ServerChoice(config, deps);
+  }
+
+  get status(): SessionStatus {
+    return this.#status;
+  }
+
+  start(): void {
+    if (this.#status.state === "stopped") this.#connect();
+  }
+
+  stop(): void {
+    this.#attempt?.connection?.close();
+    this.#attempt = undefined;
+    this.#timer?.cancel();
+    this.#become({ state: "stopped", server: undefined });
+  }
+
+  /** Ends the connection and makes a new one at once, e.g. with a renewed certificate. */
+  reconnect(): void {
+    if (this.#status.state === "stopped") return;
+    this.#attempt?.connection?.close();
+    this.#attempt = undefined;
+    this.#timer?.cancel();
+    this.#connect();
+  }
+
+  /** False: nobody is there to hear it; it is not kept for later. */
+  report(report: EdgeReport | RolloutReport): boolean {
+    const attempt = this.#attempt;
+    if (attempt === undefined || this.#status.state !== "open") return false;
+    this.#say(attempt, report);
+    return true;
+  }
+
+  #connect(): void {
+    const { servers, connectTimeoutMs } = this.#choice;
+    const [server] = servers;
+    if (server === undefined) return; // A token without servers is refused when it is read.
+    const nowMs = this.#deps.clock.nowMs();
+    const attempt: Attempt = {
+      connection: undefined,
+      arrived: new Map(),
+      arrivedBytes: 0,
+      heardAtMs: nowMs,
+      work: Promise.resolve(),
+    };
+    this.#attempt = attempt;
+    this.#become({ state: "connecting", server });
+    this.#deps.log.debug("connecting to a config server", { server });
+    this.#timer = this.#deps.timers.after(connectTimeoutMs, () =>
+      this.#fail(attempt, `no answer within ${connectTimeoutMs} ms`),
+    );
+    attempt.connection = this.#deps.transport.connect(server, {
+      onOpen: () => this.#greet(attempt),
+      onText: (text) => this.#hear(attempt, text),
+      onPong: () => {
+        attempt.heardAtMs = this.#deps.clock.nowMs();
+      },
+      onClose: (reason, closed) => {
+        if (closed?.code === COPY_CLOSE_CODE) this.#refused(attempt, closed.text);
+        if (closed?.code === NOT_ENTITLED_CLOSE_CODE) this.#deps.onExpelled?.();
+        this.#fail(attempt, reason);
+      },
+    });
+  }
+
+  #greet(attempt: Attempt): void {
+    if (this.#attempt !== attempt) return;
+    const { host, agentVersion, runs } = this.#config;
+    const { plane, clock, log } = this.#deps;
+    this.#become({ state: "open", server: this.#status.server, lastError: undefined });
+    log.info("connected to the config server", { server: this.#status.server });
+    attempt.heardAtMs = clock.nowMs();
+    const greeting = this.#deltas?.greeting(plane.unitHashes);
+    const units = greeting?.units ?? plane.unitHashes;
+    const { pool, explain, credentials } = this.#deps;
+    credentials?.forgetParts();
+    const speaks = [
+      ...(greeting?.speaks ?? []),
+      ...(pool === undefined ? [] : [SPEAKS_GOSSIP, speaksMembers(pool.tags)]),
+      ...(explain === undefined ? [] : [SPEAKS_DECISIONS]),
+      ...(credentials === undefined ? [] : [SPEAKS_CREDENTIALS]),
+      ...(this.#deps.ownReport === undefined ? [] : [SPEAKS_REPORTS]),
+      ...(this.#deps.upgrade === undefined ? [] : [SPEAKS_UPGRADES]),
+      ...(this.#deps.watch === undefined ? [] : [SPEAKS_WATCHES]),
+      ...(this.#deps.choice === undefined ? [] : [SPEAKS_SERVERS]),
+    ];
+    const hello = { type: "hello", agentVersion, host, runs, ...plane.position, units } as const;
+    this.#say(attempt, speaks.length === 0 ? hello : { ...hello, speaks });
+    this.#keepAlive(attempt);
+  }
+
+  #keepAlive(attempt: Attempt, isLastLook = false): void {
+    this.#timer?.cancel();
+    // With slack, the last look would run with any other overdue timer, before the socket is read.
+    const [afterMs, slackMs] = isLastLook ? [SLACK_MS, 0] : [PING_INTERVAL_MS, SLACK_MS];
+    const dueMs = this.#deps.clock.nowMs() + afterMs;
+    const ping = (): void => {
+      if (this.#attempt !== attempt) return;
+      // Time in which this thread could not listen (it compiled) is not the server's silence.
+      const lateMs = Math.max(0, this.#deps.clock.nowMs() - dueMs);
+      attempt.heardAtMs += lateMs;
+      const silentMs = this.#deps.clock.nowMs() - attempt.heardAtMs;
+      if (silentMs >= SILENCE_MAX_MS) {
+        // Timers run before sockets are read. After a stall, the answer may be waiting there.
+        if (lateMs > 0 && !isLastLook) this.#keepAlive(attempt, true);
+        else this.#fail(attempt, `silent for ${Math.round(silentMs)} ms`);
+        return;
+      }
+      // A connection that lasted is worth a fresh back-off, even if nothing changed meanwhile.
+      if (this.#deps.clock.nowMs() - this.#status.sinceMs > RECONNECT_MAX_MS)
+        this.#choice.succeeded();
+      attempt.connection?.ping();
+      this.#keepAlive(attempt);
+    };
+    this.#timer = this.#deps.timers.after(afterMs - slackMs, ping, slackMs);
+  }
+
+  #hear(attempt: Attempt, text: string): void {
+    if (this.#attempt !== attempt) return;
+    attempt.heardAtMs = this.#deps.clock.nowMs();
+    if (this.#status.copyOf !== undefined) this.#status = { ...this.#status, copyOf: undefined };
+    const message = parseServerMessage(text);
+    if (!message.ok) {
+      this.#fail(attempt, `the server sent nonsense: ${message.error}`);
+      return;
+    }
+    if (message.value.type === "report") {
+      void this.#reportOwn(attempt, message.value.turn);
+      return;
+    }
+    if (message.value.type === "watch") {
+      void this.#watch(attempt, message.value.turn, message.value.watch);
+      return;
+    }
+    this.#deps.log.debug("message from the config server", {
+      type: message.value.type,
+      chars: text.length,
+    });
+    // One after the other, each a task of its own with its one catch.
+    attempt.work = attempt.work.then(async () => {
+      if (this.#attempt !== attempt) return;
+      try {
+        await this.#take(attempt, message.value);
+      } catch (cause) {
+        this.#fail(
+          attempt,
+          `a message failed: ${cause instanceof Error ? cause.message : "unknown"}`,
+        );
+      }
+    });
+  }
+
+  async #take(attempt: Attempt, message: ServerMessage): Promise<void> {
+    if (message.type === "units") this.#gather(attempt, message.units);
+    else if (message.type === "manifest") await this.#readManifest(attempt, message.manifest);
+    else if (message.type === "packs") this.#gatherPacks(attempt, message.packs);
+    else if (message.type === "delta") await this.#readDelta(attempt, message);
+    else if (message.type === "gossip") this.#deps.pool?.replace(message.gossip);
+    else if (message.type === "members") this.#changeMembers(attempt, message);
+    else if (message.type === "servers") this.#choice.hear(message);
+    else if (message.type === "credentials") await this.#deps.credentials?.hear(message);
+    else if (message.type === "upgrade") this.#upgrade(attempt, message.turn, message.order);
+    // Versions do not wait for an explanation.
+    else if (message.type === "decision") void this.#explain(attempt, message.turn, message.id);
+  }
+
+  /** After a failure the next hello names no list, so the server sends a whole one. */
+  #changeMembers(attempt: Attempt, change: MemberChange): void {
+    const applied = this.#deps.pool?.apply(change);
+    if (applied?.ok === false) this.#fail(attempt, applied.error);
+  }
+
+  async #reportOwn(attempt: Attempt, turn: number): Promise<void> {
+    const answer = await this.#deps.ownReport?.().catch((cause: unknown) => {
+      this.#deps.log.error("a report failed: this is a bug", { cause: String(cause) });
+      return undefined;
+    });
+    this.#say(attempt, {
+      type: "report",
+      turn,
+      ...(answer ? { answer } : { error: "see its log" }),
+    });
+  }
+
+  #upgrade(attempt: Attempt, turn: number, order: UpgradeOrder): void {
+    const done = this.#deps.upgrade?.(order);
+    if (done === undefined) return;
+    const reply = done.ok ? { answer: done.value } : { error: done.error };
+    this.#say(attempt, { type: "upgrade", turn, ...reply });
+  }
+
+  /** It waits for no version, and no version waits for it. */
+  async #watch(attempt: Attempt, turn: number, watch: unknown): Promise<void> {
+    const read = await this.#deps.watch?.(watch).catch((cause: unknown) => {
+      this.#deps.log.error("a watch failed: this is a bug", { cause: String(cause) });
+      return undefined;
+    });
+    const reply = read?.ok ? { answer: read.value } : { error: read?.error ?? "see its log" };
+    this.#say(attempt, { type: "watch", turn, ...reply });
+  }
+
+  async #explain(attempt: Attempt, turn: number, id: string): Promise<void> {
+    const { explain, log } = this.#deps;
+    if (explain === undefined) return;
+    try {
+      const found = await explain(id);
+      const reply = found.ok ? { answer: found.value } : { error: found.error };
+      this.#say(attempt, { type: "decision", turn, ...reply });
+    } catch (cause) {
+      log.error("a decision cannot be explained: this is a bug", { cause: String(cause) });
+      this.#say(attempt, { type: "decision", turn, error: "the agent failed at it: see its log" });
+    }
+  }
+
+  #gather(attempt: Attempt, units: readonly Unit[]): void {
+    for (const unit of units) {
+      if (attempt.arrived.has(unit.hash)) continue;
+      attempt.arrived.set(unit.hash, unit);
+      attempt.arrivedBytes += unit.body.length;
+    }
+    if (attempt.arrivedBytes > ARRIVED_BYTES_MAX) this.#fail(attempt, "units without end");
+  }
+
+  #gatherPacks(attempt: Attempt, packs: readonly string[]): void {
+    const failure = this.#deltas === undefined ? UNASKED_DELTA : this.#deltas.gather(packs);
+    if (failure !== undefined) this.#fail(attempt, failure);
+  }
+
+  async #readDelta(attempt: Attempt, delta: DeltaMessage): Promise<void> {
+    if (this.#deltas === undefined) this.#fail(attempt, UNASKED_DELTA);
+    else await this.#judge(attempt, await this.#deltas.read(delta, this.#deps.plane.unitHashes));
+  }
+
+  async #readManifest(attempt: Attempt, signed: SignedManifest): Promise<void> {
+    const verified = await this.#deps.verify(signed);
+    if (verified.ok) this.#deltas?.heardManifest();
+    const { arrived } = attempt;
+    await this.#judge(
+      attempt,
+      verified.ok ? ok({ manifest: verified.value, signed, arrived }) : verified,
+    );
+  }
+
+  async #judge(attempt: Attempt, verified: Result<ArrivedVersion, string>): Promise<void> {
+    if (this.#attempt !== attempt) return;
+    if (!verified.ok) {
+      // Without a believed manifest there is no version to answer for: whoever sent it is not our server.
+      this.#deps.log.error("a manifest is refused", { reason: verified.error });
+      this.#fail(attempt, verified.error);
+      return;
+    }
+    const { manifest, signed, arrived } = verified.value;
+    const { epoch, version } = manifest;
+    const startMs = this.#deps.clock.nowMs();
+    const accepted = await this.#deps.plane.accept(manifest, signed, arrived);
+    const ms = Math.round(this.#deps.clock.nowMs() - startMs);
+    this.#deps.log.debug("version compiled", {
+      version,
+      newUnits: arrived.size,
+      isAccepted: accepted.ok,
+      ms,
+    });
+    if (!accepted.ok && accepted.error.is === "unit_missing") {
+      this.#fail(attempt, `${accepted.error.count} units of version ${version} are missing`);
+      return;
+    }
+    attempt.arrived.clear();
+    attempt.arrivedBytes = 0;
+    if (accepted.ok) {
+      this.#choice.succeeded();
+      this.#status = { ...this.#status, lastNack: undefined };
+      this.#say(attempt, { type: "ack", epoch, version });
+      return;
+    }
+    if (isAbandoned(accepted.error)) return;
+    const reasons = reasonsOf(accepted.error)
+      .slice(0, NACK_REASONS_MAX)
+      .map((reason) => reason.slice(0, NACK_REASON_CHARS_MAX));
+    this.#status = { ...this.#status, lastNack: reasons };
+    this.#deps.log.error("a version is refused, the last good one goes on", {
+      epoch,
+      version,
+      reasons,
+    });
+    this.#say(attempt, { type: "nack", epoch, version, reasons });
+  }
+
+  #say(attempt: Attempt, message: AgentMessage): void {
+    if (this.#attempt === attempt) attempt.connection?.send(JSON.stringify(message));
+  }
+
+  #refused(attempt: Attempt, reason: string): void {
+    if (this.#attempt !== attempt) return;
+    const isNews = this.#status.copyOf === undefined;
+    const copyOf = firstInCopyReason(reason) ?? "another address";
+    this.#status = { ...this.#status, copyOf };
+    const { found, next } = copyTrouble(this.#config.host, copyOf);
+    if (isNews) this.#deps.log.error(found, { next });
+  }
+
+  #fail(attempt: Attempt, reason: string): void {
+    if (this.#attempt !== attempt) return;
+    this.#attempt = undefined;
+    attempt.connection?.close();
+    this.#timer?.cancel();
+    const { server, state, copyOf } = this.#status;
+    const waitMs = this.#choice.failed(state === "open");
+    const afterMs = copyOf === undefined ? waitMs : RECONNECT_MAX_MS;
+    // Told once; that it is still so is no news.
+    const level = this.#status.lastError === undefined ? "warn" : "debug";
+    const message = "no config server; the last good version goes on";
+    this.#deps.log[level](message, { server, reason, afterMs });
+    this.#become({ state: "waiting", server: undefined, lastError: reason });
+    this.#timer = this.#deps.timers.after(afterMs, () => this.#connect());
+  }
+
+  get trouble(): Trouble | undefined {
+    const { copyOf } = this.#status;
+    return copyOf === undefined ? undefined : copyTrouble(this.#config.host, copyOf);
+  }
+
+  #become(change: Pick<SessionStatus, "state" | "server"> & Partial<SessionStatus>): void {
+    this.#status = { ...this.#status, ...change, sinceMs: this.#deps.clock.nowMs() };
+  }
+}
+
+const copyTrouble = (host: string, first: string): Trouble => ({
+  found: `another machine serves as ${host}, at ${first}: this one is taken for a copy of it, and gets no configuration and no new certificates`,
+  next: "join here with a token of its own: `meshctl token create --host NAME`, then `meshctl join`",
+});

@@ -1,0 +1,77 @@
+// The session's transport: one WebSocket over mTLS (RFC 6455), by npm `ws`, which the runtime replaces by its own.
+import type { ClientOptions, WebSocket } from "ws";
+import { ADDRESSES_HEADER, ADDRESSES_MAX, MESSAGE_BYTES_MAX } from "../../api/session/session.ts";
+import type { ServerTlsOptions } from "../client/server-tls.ts";
+import type { Connection, ConnectionEvents, Transport } from "./server-session.ts";
+
+export const SESSION_PATH = "/v1/session";
+
+export interface TransportDeps {
+  /** Asked for each connection, so that a renewed certificate is used by the next. */
+  tls(): ServerTlsOptions;
+  hostAddresses(): readonly string[];
+}
+
+export class WebSocketTransport implements Transport {
+  readonly #deps: TransportDeps;
+
+  constructor(deps: TransportDeps) {
+    this.#deps = deps;
+  }
+
+  connect(serverUrl: string, events: ConnectionEvents): Connection {
+    let socket: WebSocket | undefined;
+    let hasClosed = false;
+    const closed: ConnectionEvents["onClose"] = (reason, how) => {
+      if (!hasClosed) events.onClose(reason, how);
+      hasClosed = true;
+    };
+    // Not before traffic flows: an agent's start would wait for it.
+    import("ws")
+      .then((ws) => {
+        if (!hasClosed) socket = this.#open(ws, serverUrl, { ...events, onClose: closed });
+      })
+      .catch((cause: unknown) => closed(String(cause)));
+    const open = (): WebSocket | undefined =>
+      socket !== undefined && socket.readyState === socket.OPEN ? socket : undefined;
+    return {
+      send: (text) => open()?.send(text),
+      ping: () => open()?.ping(),
+      close: () => {
+        hasClosed = true;
+        socket?.terminate();
+      },
+    };
+  }
+
+  #open(
+    { WebSocket }: typeof import("ws"),
+    serverUrl: string,
+    events: ConnectionEvents,
+  ): WebSocket {
+    const url = new URL(SESSION_PATH, serverUrl);
+    url.protocol = "wss:";
+    const bounds = { maxPayload: MESSAGE_BYTES_MAX, perMessageDeflate: false };
+    // The package's types give checkServerIdentity a boolean; what runs is node:tls's, which takes an Error or undefined.
+    const addresses = this.#deps.hostAddresses().slice(0, ADDRESSES_MAX).join(",");
+    const headers = { [ADDRESSES_HEADER]: addresses };
+    const options = { ...this.#deps.tls(), ...bounds, headers } as unknown as ClientOptions;
+    const socket = new WebSocket(url, options);
+    let reason = "";
+    socket.on("open", () => events.onOpen());
+    socket.on("pong", () => events.onPong());
+    socket.on("message", (data: Buffer, isBinary: boolean) => {
+      if (isBinary) socket.close(1003, "text only");
+      else events.onText(data.toString("utf8"));
+    });
+    socket.on("error", (error: Error) => {
+      reason = error.message;
+    });
+    socket.on("close", (code: number, bytes: Buffer) => {
+      const text = bytes.toString("utf8");
+      const parts = [reason, text, `closed ${code}`].filter((part) => part !== "");
+      events.onClose(parts.join(", "), { code, text });
+    });
+    return socket;
+  }
+}

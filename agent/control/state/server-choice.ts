@@ -1,0 +1,96 @@
+// Which config server an agent dials next, and when (docs/decisions/0086-losing-a-server.md).
+// The URLs form a queue. The first is in use, and moves to the end when it fails. The agent backs off only after a whole round has failed.
+// Each host orders the servers by a hash of both names (rendezvous hashing), so the hosts of a lost server spread over all others.
+import { interleaved, SERVERS_MAX, type ServerList } from "../../api/session/server-list.ts";
+import { Backoff } from "../../base/backoff.ts";
+import type { Random } from "../../base/clock.ts";
+import { sha256Hex } from "../../pki/sha256.ts";
+
+export const RECONNECT_BASE_MS = 100;
+export const RECONNECT_MAX_MS = 10_000;
+export const CONNECT_TIMEOUT_MS = 5_000;
+/** In the first round, while another server is left to try. */
+export const FAILOVER_TIMEOUT_MS = 3_000;
+/** URLs that servers named. Those of the token come on top. */
+export const LEARNED_MAX = 2 * SERVERS_MAX;
+
+export interface ChoiceConfig {
+  readonly host: string;
+  /** https URLs of the join token. They are never forgotten. */
+  readonly servers: readonly string[];
+  /** What onLearned() reported last, before this start. */
+  readonly learned?: readonly string[];
+}
+
+export interface ChoiceDeps {
+  readonly random: Random;
+  onLearned?(urls: readonly string[]): void;
+}
+
+export class ServerChoice {
+  readonly #config: ChoiceConfig;
+  readonly #deps: ChoiceDeps;
+  readonly #backoff: Backoff;
+  #learned: readonly string[];
+  #queue: readonly string[];
+  #serverCount = 1;
+  #spreadMs = 0;
+  /** Since the last session that worked. */
+  #failures = 0;
+
+  constructor(config: ChoiceConfig, deps: ChoiceDeps) {
+    this.#config = config;
+    this.#deps = deps;
+    this.#backoff = new Backoff(
+      { baseMs: RECONNECT_BASE_MS, maxMs: RECONNECT_MAX_MS },
+      deps.random,
+    );
+    const { servers, learned = servers } = config;
+    this.#learned = learned;
+    // The token's URLs come first: an operator chose them for this host, and may have edited them.
+    const unlisted = servers.filter((url) => !learned.includes(url));
+    const listed = learned.filter((url) => servers.includes(url));
+    this.#queue = [...new Set([...unlisted, ...listed, ...learned])];
+  }
+
+  /** All URLs in the order to try them. Single requests use it too, so they skip a server that the session found dead. */
+  get servers(): readonly string[] {
+    return this.#queue;
+  }
+
+  get connectTimeoutMs(): number {
+    const hasAnother = this.#failures < this.#serverCount - 1;
+    return hasAnother ? FAILOVER_TIMEOUT_MS : CONNECT_TIMEOUT_MS;
+  }
+
+  /** The session stays where it is. Servers that the list no longer names are tried last, because they may return. */
+  hear({ servers, spreadMs }: Omit<ServerList, "type">): void {
+    const rankOf = (urls: readonly string[]): string =>
+      sha256Hex(`${this.#config.host} ${urls[0]}`);
+    const ordered = interleaved([...servers].sort((a, b) => (rankOf(a) < rankOf(b) ? -1 : 1)));
+    const learned = [...new Set([...ordered, ...this.#learned])].slice(0, LEARNED_MAX);
+    if (learned.join() !== this.#learned.join()) this.#deps.onLearned?.(learned);
+    this.#learned = learned;
+    this.#queue = [...new Set([...this.#queue.slice(0, 1), ...learned, ...this.#config.servers])];
+    this.#serverCount = servers.length;
+    this.#spreadMs = spreadMs;
+  }
+
+  /** The session has worked, so the next failure starts a first round. */
+  succeeded(): void {
+    this.#failures = 0;
+    this.#backoff.reset();
+  }
+
+  /** Moves on to the next URL, and returns the milliseconds to wait. `wasOpen`: a session ended, not just an attempt. */
+  failed(wasOpen: boolean): number {
+    this.#queue = [...this.#queue.slice(1), ...this.#queue.slice(0, 1)];
+    const unit = this.#deps.random.unit();
+    const backoffMs = this.#backoff.nextMs();
+    const isRoundOver = ++this.#failures % this.#queue.length === 0;
+    const waitMs = isRoundOver ? backoffMs : (RECONNECT_BASE_MS * (1 + unit)) / 2;
+    // The pause between rounds keeps the agents apart until a server returns.
+    const pauseMs = isRoundOver ? (this.#spreadMs * (1 + unit)) / 2 : 0;
+    return Math.round(Math.max(waitMs, wasOpen ? this.#spreadMs * unit : pauseMs));
+  }
+}

@@ -1,0 +1,248 @@
+// Data threads that come when others are busy, and end when all is quiet. The first one always serves. A new one gets its listeners when it
+// serves the newest version, so it refuses nobody; one that ends has given them to the first one and has no connection left.
+//
+//   loads --serves the newest version, gave_listeners--> serves --quiet, gave_listeners--> leaves --drained--> ended
+//                                                          ^-------- busy again, stays ------/
+import type { Clock } from "../../base/clock.ts";
+import type { Log } from "../../base/log.ts";
+import type { KeptDescriptor } from "../../os/process/sd-notify.ts";
+import type { SharingFromThread, SharingToThread, ThreadPlace } from "./sharing-messages.ts";
+import { ThreadDemand, type ThreadDemandConfig } from "./thread-demand.ts";
+
+export interface GrownThread {
+  /** Of each thread there ever was another. */
+  readonly life: number;
+  readonly config: { readonly index: number };
+  readonly handle: { send(message: SharingToThread): void };
+  readonly descriptors: { readonly epoll: number } | undefined;
+  /** Undefined: not known yet. */
+  readonly tid: number | undefined;
+  stage: "loads" | "serves" | "leaves";
+}
+
+export interface ThreadGrowthDeps {
+  readonly clock: Pick<Clock, "nowMs">;
+  readonly log: Log;
+  readonly threads: () => readonly GrownThread[];
+  /** How long that thread ran or waited for a core, in all. */
+  timeMs(tid: number): number;
+  start(index: number): void;
+  /** It serves the newest version. */
+  isCurrent(thread: GrownThread): boolean;
+}
+
+/** A thread this busy gives connections to others that have less to do, if it is for at least such a part of them. */
+const SHARES_FROM = 0.5;
+const PART_MIN = 0.2;
+const LOOK_CLOSELY_FROM = 0.2;
+/** After threads came. Each time it takes twice as long to the next: one heavy connection would go round for ever. */
+const SHARE_AGAIN_MS = 1_000;
+
+export class ThreadGrowth {
+  readonly #deps: ThreadGrowthDeps;
+  readonly #demand: ThreadDemand;
+  /** Which thread accepts on each set of listeners, but the first one's own, which stays. */
+  readonly #holders = new Map<number, GrownThread>();
+  /** For which thread a set was asked of its holder. */
+  readonly #moving = new Map<number, GrownThread>();
+  readonly #times = new WeakMap<GrownThread, number>();
+  readonly #busy = new WeakMap<GrownThread, number>();
+  #lookedMs: number;
+  #shareAtMs = Number.POSITIVE_INFINITY;
+  #shareEveryMs = SHARE_AGAIN_MS;
+  #isHeld = false;
+  #lastFirst: GrownThread | undefined;
+  #whenStill: (() => void)[] = [];
+
+  constructor(config: ThreadDemandConfig, deps: ThreadGrowthDeps) {
+    this.#deps = deps;
+    this.#lookedMs = deps.clock.nowMs();
+    this.#demand = new ThreadDemand(config, this.#lookedMs);
+  }
+
+  /** To be called every LOOK_EVERY_MS, or less often while nothing isBusy. */
+  look(): void {
+    const nowMs = this.#deps.clock.nowMs();
+    const sinceMs = Math.max(1, nowMs - this.#lookedMs);
+    this.#lookedMs = nowMs;
+    const serving = this.#all("serves").filter((one) => this.#measure(one, sinceMs));
+    if (this.#isHeld || serving.length === 0) return;
+    for (const one of this.#all("loads")) this.serves(one);
+    const isChanging = this.#moving.size + this.#all("loads").length > 0;
+    if (isChanging || serving.length < this.#all("serves").length) return;
+    const busy = serving.map((one) => this.#busy.get(one) ?? 0);
+    const wanted = this.#demand.threadsFor(busy, nowMs);
+    if (wanted > serving.length) this.#grow(wanted - serving.length);
+    else if (wanted < serving.length) this.#shrink(serving.length - wanted);
+    else if (nowMs >= this.#shareAtMs) this.#share();
+  }
+
+  /** Some thread may soon need others. */
+  get isBusy(): boolean {
+    return this.#deps.threads().some((one) => (this.#busy.get(one) ?? 0) >= LOOK_CLOSELY_FROM);
+  }
+
+  /** False: it was busy with a new version, or with its own start. */
+  #measure(thread: GrownThread, sinceMs: number): boolean {
+    const before = this.#times.get(thread);
+    this.#times.delete(thread);
+    if (thread.tid === undefined || !this.#deps.isCurrent(thread)) return false;
+    const now = this.#deps.timeMs(thread.tid);
+    this.#times.set(thread, now);
+    if (before !== undefined) this.#busy.set(thread, (now - before) / sinceMs);
+    return before !== undefined;
+  }
+
+  get #first(): GrownThread | undefined {
+    return this.#deps.threads().find(({ config }) => config.index === 0);
+  }
+
+  #all(stage: GrownThread["stage"]): readonly GrownThread[] {
+    return this.#deps.threads().filter((one) => one.stage === stage);
+  }
+
+  #grow(more: number): void {
+    this.#deps.log.info("data threads are busy: more serve", { more });
+    const leaving = this.#all("leaves").slice(0, more);
+    for (const { handle } of leaving) handle.send({ type: "stay" });
+    const used = new Set(this.#deps.threads().map(({ config }) => config.index));
+    for (let index = 1, left = more - leaving.length; left > 0; index++) {
+      if (used.has(index)) continue;
+      this.#deps.start(index);
+      left--;
+    }
+  }
+
+  #shrink(fewer: number): void {
+    const first = this.#first;
+    if (first === undefined) return;
+    this.#deps.log.info("data threads have little to do: fewer serve", { fewer });
+    const others = this.#all("serves").filter((one) => one !== first);
+    for (const { config } of others.slice(-fewer)) this.#move(config.index, first);
+  }
+
+  #move(set: number, to: GrownThread): void {
+    const place = placeOf(to);
+    if (place === undefined || this.#moving.has(set)) return;
+    const holder = this.#holders.get(set);
+    this.#moving.set(set, to);
+    if (holder === undefined) this.#moved(set, []);
+    else holder.handle.send({ type: "give_listeners", set, to: place });
+  }
+
+  #moved(set: number, sockets: readonly KeptDescriptor[]): void {
+    const to = this.#moving.get(set);
+    this.#moving.delete(set);
+    this.#holders.delete(set);
+    if (to === undefined || !this.#deps.threads().includes(to)) return; // they were closed with it
+    to.handle.send({ type: "take_listeners", set, sockets });
+    this.#holders.set(set, to);
+    if (to.config.index === set) this.#began(to);
+    else for (const one of this.#all("serves")) if (one.config.index === set) this.#leave(one, to);
+  }
+
+  #began(thread: GrownThread): void {
+    thread.stage = "serves";
+    this.#busy.set(thread, 0);
+    this.#shareEveryMs = SHARE_AGAIN_MS;
+    if (this.#all("loads").length === 0) this.#share(); // once for all that came together
+  }
+
+  #leave(thread: GrownThread, to: GrownThread): void {
+    const place = placeOf(to);
+    thread.stage = "leaves";
+    if (place !== undefined) thread.handle.send({ type: "leave", to: place });
+  }
+
+  /** What is busier than the others gives them some of its connections. */
+  #share(): void {
+    const serving = this.#all("serves").map((thread) => ({
+      thread,
+      busy: this.#busy.get(thread) ?? 0,
+    }));
+    const mean = serving.reduce((sum, { busy }) => sum + busy, 0) / serving.length;
+    const to = serving.flatMap(({ thread, busy }) => (busy < mean ? (placeOf(thread) ?? []) : []));
+    for (const { thread, busy } of serving) {
+      const part = 1 - mean / busy;
+      if (busy >= SHARES_FROM && part >= PART_MIN) thread.handle.send({ type: "share", part, to });
+    }
+    this.#shareAtMs = this.#deps.clock.nowMs() + this.#shareEveryMs;
+    this.#shareEveryMs *= 2;
+  }
+
+  /** It serves a version. */
+  serves(thread: GrownThread): void {
+    if (this.#isHeld || !this.#deps.isCurrent(thread)) return;
+    if (thread.stage === "loads") this.#move(thread.config.index, thread);
+    else if (thread === this.#first && thread !== this.#lastFirst) {
+      this.#lastFirst = thread;
+      this.#leaveAll(); // what left for one that died
+    }
+  }
+
+  #leaveAll(): void {
+    const first = this.#first;
+    if (first !== undefined) for (const one of this.#all("leaves")) this.#leave(one, first);
+  }
+
+  heard(thread: GrownThread, message: SharingFromThread): void {
+    switch (message.type) {
+      case "gave_listeners":
+        if (message.sockets === undefined) this.#moving.delete(message.set);
+        else this.#moved(message.set, message.sockets);
+        this.#tellStill();
+        return;
+      case "gave_connections": {
+        // If that thread has died since, they ended with it.
+        const to = this.#deps.threads().find(({ life }) => life === message.to);
+        to?.handle.send({ type: "take_connections", connections: message.connections });
+        return;
+      }
+      case "stays":
+        thread.stage = "loads";
+        this.serves(thread);
+        return;
+    }
+  }
+
+  /** Its sockets are closed. */
+  ended(thread: GrownThread): void {
+    for (const set of this.setsOf(thread)) {
+      this.#holders.delete(set);
+      this.#moving.delete(set); // its answer will not come
+    }
+    this.#tellStill();
+  }
+
+  /** A process before this one had more threads. */
+  holds(first: GrownThread, sets: Iterable<number>): void {
+    for (const set of sets) if (set !== first.config.index) this.#holders.set(set, first);
+  }
+
+  /** Beside what it opened as it began. */
+  setsOf(thread: GrownThread): readonly number[] {
+    return [...this.#holders].flatMap(([set, holder]) => (holder === thread ? [set] : []));
+  }
+
+  /** From now on no listener changes hands. Resolves when none is on its way. */
+  hold(): Promise<void> {
+    this.#isHeld = true;
+    return new Promise((resolve) => {
+      this.#whenStill.push(resolve);
+      this.#tellStill();
+    });
+  }
+
+  #tellStill(): void {
+    if (this.#isHeld && this.#moving.size === 0)
+      for (const tell of this.#whenStill.splice(0)) tell();
+  }
+
+  goOn(): void {
+    this.#isHeld = false;
+    this.#leaveAll();
+  }
+}
+
+const placeOf = ({ life, descriptors }: GrownThread): ThreadPlace | undefined =>
+  descriptors && { life, epoll: descriptors.epoll };

@@ -1,0 +1,25 @@
+import { expect, test } from "bun:test";
+import { edgePort } from "../../api/schema/gateway-port.ts";
+import { METRICS_PORT } from "../../api/session/admin.ts";
+import { GOSSIP_PORT } from "../../api/session/gossip.ts";
+import { MESH_PORT } from "../../api/session/mesh-wire.ts";
+import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../../policy/compile/inputs/allocators.ts";
+import { CONTAINER_PORT, DNS_PORT, HOST_LISTENER_PORT, INBOUND_PORT } from "../state/options.ts";
+
+test("no gateway shares a port with the agent that serves it", () => {
+  const own = [HOST_LISTENER_PORT, INBOUND_PORT, CONTAINER_PORT, DNS_PORT, MESH_PORT];
+  const outbound = [OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST];
+  for (const port of [...own, ...outbound, METRICS_PORT, GOSSIP_PORT])
+    expect([port, edgePort.safeParse(port).success]).toEqual([port, false]);
+  // Istio's own gateways have these.
+  for (const port of [
+    80,
+    443,
+    8443,
+    15_021,
+    15_443,
+    OUTBOUND_PORT_FIRST - 1,
+    OUTBOUND_PORT_LAST + 1,
+  ])
+    expect([port, edgePort.safeParse(port).success]).toEqual([port, true]);
+});

@@ -1,0 +1,288 @@
+// Switches a packaged agent between the builds on its host (record 74). Each switch is an upgrade in place.
+//
+//   pinned --try--> trial --keep--> pinned (the new build)
+//                     \--revert, deadline, crash, restart, reboot--> pinned (the old build)
+//
+// A trial does not move the pin, so every start by systemd ends it. The process that started a trial stays as its supervisor.
+// It kills a successor that misses its deadline, so the way back does not depend on the new build.
+// If the pinned build fails to start, the build on trial keeps serving: a kill could leave the host without an agent.
+// A build that was pinned without a trial is unproven at first. It does not replace the previous build, so bad builds cannot evict a good one.
+import type { AgentStatus } from "../../api/session/admin.ts";
+import {
+  type HostBuilds,
+  UPGRADE_TEXT_CHARS_MAX,
+  type UpgradeOrder,
+  type UpgradeReport,
+} from "../../api/session/upgrades.ts";
+import type { Clock, Timer, Timers } from "../../base/clock.ts";
+import type { Log } from "../../base/log.ts";
+import { err, ok, type Result } from "../../base/result.ts";
+import type { Builds } from "../../os/process/builds.ts";
+import type { SuccessorTarget } from "../../os/process/successor.ts";
+
+export interface BuildSwitchDeps {
+  /** Undefined: no package installed this executable. */
+  readonly builds: Builds | undefined;
+  /** Resolves to the successor's pid. Without a target, the successor starts from this process's own path. */
+  start(target?: SuccessorTarget): Promise<Result<number, string>>;
+  /** Returns false if the process has ended. */
+  signal(pid: number, signal: "SIGKILL" | 0): boolean;
+  /** Why this agent is unhealthy; undefined: it is healthy. */
+  trouble(): string | undefined;
+  readonly clock: Clock;
+  readonly timers: Timers;
+  readonly log: Log;
+}
+
+/** An upgrade closes the session, so the reply to its order leaves first. */
+const REPLY_MS = 200;
+const SUPERVISE_EVERY_MS = 250;
+/** Time after the deadline for a revert in place, which may take 30 s. */
+export const REVERT_GRACE_MS = 45_000;
+/** Time between two attempts to start a pinned build that has failed to start. */
+export const REVERT_AGAIN_MS = 60_000;
+/** A build has proved itself if it is healthy after running this long without a restart. */
+export const PROVEN_AFTER_MS = 600_000;
+const NOT_PACKAGED = "its agent was not installed from a package";
+const BUSY = "an upgrade is already running on this host: try again";
+
+export class BuildSwitch {
+  readonly #trialMs: number | undefined;
+  readonly #deps: BuildSwitchDeps;
+  readonly #abandoned = Promise.withResolvers<void>();
+  #trial: { readonly untilMs: number; readonly timer: Timer } | undefined;
+  #supervision = Promise.resolve();
+  /** A successor has its session with the server before it serves, so it is busy until begin(). */
+  #isBusy = true;
+  #failure: string | undefined;
+
+  /** `trialMs`: the predecessor started this process on trial for this long. */
+  constructor({ trialMs }: { readonly trialMs: number | undefined }, deps: BuildSwitchDeps) {
+    this.#trialMs = trialMs;
+    this.#deps = deps;
+  }
+
+  /** Call once, when this process has become the host's agent. */
+  begin(): void {
+    const { builds, log } = this.#deps;
+    this.#isBusy = false;
+    if (builds === undefined) return;
+    if (this.#trialMs !== undefined) {
+      this.#revertAfter(this.#trialMs, builds);
+      return;
+    }
+    const { running } = builds;
+    const isNew = ![builds.read("pinned"), builds.read("previous")].includes(running);
+    const pinned = pin(builds);
+    if (!pinned.ok) log.error("cannot pin the running build", { reason: pinned.error });
+    else if (isNew) writing(() => builds.write("unproven", running));
+    this.#proveLater(builds);
+  }
+
+  #proveLater(builds: Builds): void {
+    const { timers, trouble } = this.#deps;
+    if (builds.read("unproven") !== builds.running) return;
+    timers.after(PROVEN_AFTER_MS, () => {
+      // A process that has handed over stays busy, and proves nothing while it drains.
+      if (this.#isBusy || trouble() !== undefined) this.#proveLater(builds);
+      else writing(() => builds.write("unproven", undefined));
+    });
+  }
+
+  #revertAfter(ms: number, builds: Builds): void {
+    const { clock, timers, log } = this.#deps;
+    this.#endTrial();
+    const timer = timers.after(ms, () => {
+      if (this.#isBusy) return this.#revertAfter(SUPERVISE_EVERY_MS, builds);
+      log.warn("the trial ended without confirmation: reverting", { build: builds.running });
+      void this.rollBack();
+    });
+    this.#trial = { untilMs: clock.nowMs() + ms, timer };
+  }
+
+  /** Resolves when this process may end: it has drained, and a trial that it started is over. */
+  until(drained: Promise<void>): Promise<void> {
+    return Promise.race([drained.then(() => this.#supervision), this.#abandoned.promise]);
+  }
+
+  /** Undefined: no package installed this executable. */
+  get running(): string | undefined {
+    return this.#deps.builds?.running;
+  }
+
+  get status(): HostBuilds | undefined {
+    return this.#deps.builds && this.#statusOf(this.#deps.builds);
+  }
+
+  /** Starts the installed build, which pins itself. Resolves to its pid. */
+  async upgrade(): Promise<Result<number, string>> {
+    const { builds, start } = this.#deps;
+    if (builds === undefined) return start();
+    if (this.#isBusy) return err(BUSY);
+    // The successor takes the pinned build as its previous one.
+    if (this.#trial === undefined) pin(builds);
+    return this.#start({ executable: builds.executableOf(builds.installed) });
+  }
+
+  /** Starts the build that ran before this one. Resolves to its pid. */
+  async rollBack(): Promise<Result<number, string>> {
+    const { builds } = this.#deps;
+    if (builds === undefined) return err(`this host keeps no previous build: ${NOT_PACKAGED}`);
+    if (this.#isBusy) return err(BUSY);
+    const previous = this.#previous(builds);
+    const started =
+      previous === undefined
+        ? err("this host keeps no previous build: install the older package")
+        : await this.#start({ executable: builds.executableOf(previous) });
+    if (!started.ok && this.#trial !== undefined) this.#keepServing(started.error, builds);
+    return started;
+  }
+
+  #keepServing(reason: string, builds: Builds): void {
+    this.#failure = reason.slice(0, UPGRADE_TEXT_CHARS_MAX);
+    this.#deps.log.error("cannot revert: the build on trial keeps serving and retries", { reason });
+    // A new link ends the supervision. So does a missing one, which also works on a full disk.
+    if (!writing(() => builds.write("trial", builds.running)).ok)
+      writing(() => builds.write("trial", undefined));
+    this.#revertAfter(REVERT_AGAIN_MS, builds);
+  }
+
+  /** Answers at once. `try` and `revert` switch a moment later; later reports show the outcome. */
+  order(order: UpgradeOrder): Result<UpgradeReport, string> {
+    const { builds } = this.#deps;
+    if (builds === undefined) return err(NOT_PACKAGED);
+    const done = order.action === "report" ? ok(undefined) : this.#obey(order, builds);
+    if (!done.ok) return done;
+    const trouble = this.#deps.trouble()?.slice(0, UPGRADE_TEXT_CHARS_MAX);
+    return ok({ ...this.#statusOf(builds), trouble });
+  }
+
+  #obey(order: Exclude<UpgradeOrder, { action: "report" }>, builds: Builds): Result<void, string> {
+    if (this.#isBusy) return err(BUSY);
+    if (order.action === "try") return this.#try(order.build, order.trialSeconds * 1_000, builds);
+    if (order.action === "keep") return this.#keep(order.build, builds);
+    if (this.#trial !== undefined) this.#afterReply(() => this.rollBack());
+    return ok(undefined);
+  }
+
+  #try(build: string, trialMs: number, builds: Builds): Result<void, string> {
+    if (this.#trial !== undefined) return err(`${builds.running} is already on trial`);
+    if (build !== builds.installed) return err(`its package has ${builds.installed}, not ${build}`);
+    if (build === builds.running) return err(`it already runs ${build}`);
+    if (!builds.has(builds.running))
+      return err(`${builds.running} is no longer on its disk, so a trial could not revert`);
+    const pinned = pin(builds);
+    const marked = pinned.ok ? writing(() => builds.write("trial", build)) : pinned;
+    if (!marked.ok) return marked;
+    this.#afterReply(async () => {
+      const started = await this.#start({ executable: builds.executableOf(build), trialMs });
+      if (started.ok) this.#supervision = this.#supervise(started.value, trialMs, builds);
+      else writing(() => builds.write("trial", undefined));
+    });
+    return ok(undefined);
+  }
+
+  #keep(build: string, builds: Builds): Result<void, string> {
+    if (build !== builds.running) return err(`it runs ${builds.running}, not ${build}`);
+    const pinned = pin(builds);
+    if (!pinned.ok) return pinned;
+    writing(() => builds.write("unproven", undefined));
+    this.#endTrial();
+    this.#deps.log.info("the build is pinned", { build });
+    return ok(undefined);
+  }
+
+  #afterReply(act: () => Promise<unknown>): void {
+    this.#isBusy = true;
+    this.#failure = undefined;
+    this.#deps.timers.after(REPLY_MS, () => {
+      this.#isBusy = false;
+      void act();
+    });
+  }
+
+  async #start(target: SuccessorTarget): Promise<Result<number, string>> {
+    this.#isBusy = true;
+    const started = await this.#deps.start(target);
+    this.#isBusy = started.ok;
+    this.#failure = started.ok ? undefined : started.error.slice(0, UPGRADE_TEXT_CHARS_MAX);
+    if (started.ok) this.#endTrial();
+    return started;
+  }
+
+  #endTrial(): void {
+    this.#trial?.timer.cancel();
+    this.#trial = undefined;
+  }
+
+  async #supervise(pid: number, trialMs: number, builds: Builds): Promise<void> {
+    const { clock, timers, signal, log } = this.#deps;
+    const { trialId } = builds;
+    const untilMs = clock.nowMs() + trialMs + REVERT_GRACE_MS;
+    while (trialId !== undefined && builds.trialId === trialId) {
+      const isLate = clock.nowMs() >= untilMs;
+      if (isLate) signal(pid, "SIGKILL");
+      if (isLate || !signal(pid, 0)) {
+        const reason = isLate ? "it did not revert at its deadline" : "it ended";
+        log.error("the build on trial failed: systemd starts the pinned one", { reason });
+        // The successor is our child, so systemd notices its end only when this process ends too.
+        this.#abandoned.resolve();
+        return;
+      }
+      await new Promise<void>((resolve) => timers.after(SUPERVISE_EVERY_MS, resolve));
+    }
+  }
+
+  #previous(builds: Builds): string | undefined {
+    return builds.read(this.#trial === undefined ? "previous" : "pinned");
+  }
+
+  #statusOf(builds: Builds): HostBuilds {
+    const leftMs = this.#trial && Math.max(0, this.#trial.untilMs - this.#deps.clock.nowMs());
+    return {
+      running: builds.running,
+      installed: builds.installed,
+      previous: this.#previous(builds),
+      trialSecondsLeft: leftMs === undefined ? undefined : Math.ceil(leftMs / 1_000),
+      isSwitching: this.#isBusy,
+      failure: this.#failure,
+    };
+  }
+}
+
+/** The faults that fail a trial, and that exclude a host from a canary upgrade. Undefined: none. */
+export function troubleOf(status: AgentStatus): string | undefined {
+  const { version, redirect, problems, threadsReplaced, builds } = status;
+  if (version === undefined) return "the agent serves no configuration";
+  if (problems.length > 0) return `the agent rejected the configuration: ${problems[0]}`;
+  if (redirect.hasFailed === true) return `the redirect failed: ${redirect.problem}`;
+  // An old build that once lost a thread may still be upgraded.
+  const hasLostThreads = threadsReplaced > 0 && builds?.trialSecondsLeft !== undefined;
+  return hasLostThreads ? `${threadsReplaced} data threads crashed or stalled` : undefined;
+}
+
+/** Pins the running build and ends a trial. A rollback leaves no previous build, so a second one cannot restart the rejected build. */
+const pin = (builds: Builds): Result<void, string> =>
+  writing(() => {
+    const { running } = builds;
+    const before = builds.read("pinned");
+    if (before !== running) {
+      const previous = builds.read("previous");
+      const isBetter = previous === undefined || before !== builds.read("unproven");
+      if (previous === running) builds.write("previous", undefined);
+      else if (before !== undefined && isBetter) builds.write("previous", before);
+      builds.write("pinned", running);
+    }
+    if (builds.trialId !== undefined) builds.write("trial", undefined);
+  });
+
+function writing(write: () => void): Result<void, string> {
+  try {
+    write();
+    return ok(undefined);
+  } catch (cause) {
+    return err(
+      `cannot write the state directory: ${String(cause)}`.slice(0, UPGRADE_TEXT_CHARS_MAX),
+    );
+  }
+}

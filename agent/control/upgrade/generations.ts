@@ -1,0 +1,74 @@
+// Puts both sides of record 80 together. An agent first leads older processes, and after its own upgrade it follows its successor.
+import type { Clock, Timers } from "../../base/clock.ts";
+import type { Log } from "../../base/log.ts";
+import { err, ok } from "../../base/result.ts";
+import { connectForLines, listenForLines, socketsIn } from "../../os/files/line-socket.ts";
+import { signalProcess } from "../../os/process/builds.ts";
+import { reasonsOf } from "../config/applier.ts";
+import type { Control } from "../control.ts";
+import type { AgentOptions } from "../state/options.ts";
+import type { DataThreads } from "../supervisor/data-threads.ts";
+import { SlotPlaces, type SlotPlacesDeps } from "./limit-usage.ts";
+import { pidOfSocket, socketDirectory, socketPath } from "./old-process-messages.ts";
+import { OldProcesses } from "./old-processes.ts";
+import { ReplacedProcess } from "./replaced-process.ts";
+
+export interface GenerationsDeps extends Pick<SlotPlacesDeps, "slots" | "callerSlots"> {
+  readonly threads: DataThreads;
+  /** Undefined while the agent starts. */
+  control(): Control | undefined;
+  build(): string;
+  readonly isManaged: boolean;
+  readonly clock: Clock;
+  readonly timers: Timers;
+  readonly log: Log;
+}
+
+export interface Generations {
+  readonly older: OldProcesses;
+  readonly own: ReplacedProcess;
+}
+
+export function makeGenerations(options: AgentOptions, deps: GenerationsDeps): Generations {
+  const { stateDir, upgradeProcessesMax: processesMax } = options;
+  const { threads, control, log, isManaged } = deps;
+  const places = new SlotPlaces({
+    ...deps,
+    snapshot: () => control()?.plane.snapshot,
+    slotKeys: () => control()?.plane.slotKeys ?? [],
+  });
+  const older = new OldProcesses(
+    { processesMax },
+    {
+      ...{ ...deps, places },
+      pids: () => socketsIn(socketDirectory(stateDir)).flatMap((name) => pidOfSocket(name) ?? []),
+      connect: (pid, events) => connectForLines(socketPath(stateDir, pid), events),
+      kill: (pid) => void signalProcess(pid, "SIGKILL"),
+      state: () => ({
+        keys: threads.keys,
+        sources: control()?.plane.sources,
+        accessLog: threads.accessLog ?? options.accessLog,
+      }),
+    },
+  );
+  const own = new ReplacedProcess(
+    { isManaged },
+    {
+      ...{ ...deps, places },
+      listen: (accept) =>
+        listenForLines(socketPath(stateDir, process.pid), accept, ({ message }) =>
+          log.warn("cannot open the socket for the next agent", { reason: message }),
+        ),
+      useKeys: (keys) => control()?.followKeys(keys),
+      useVersion: async (sources) => {
+        const followed = await control()?.plane.follow(sources);
+        return followed?.ok === false ? err(reasonsOf(followed.error).join("; ")) : ok(undefined);
+      },
+      useAccessLog: (mode) => threads.setAccessLog(mode),
+      cut: () => threads.cut(),
+      series: () => threads.growingSeries,
+      facts: () => ({ build: deps.build(), residentBytes: process.memoryUsage.rss() }),
+    },
+  );
+  return { older, own };
+}

@@ -1,0 +1,253 @@
+// The serving agent and an old process, joined by a channel in memory.
+import { expect, test } from "bun:test";
+import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
+import { SILENT_LOG } from "../../base/log.ts";
+import { err, ok } from "../../base/result.ts";
+import { SharedSlots } from "../../base/slots.ts";
+import { renderPrometheus } from "../../observe/metrics/prometheus.ts";
+import { type SeriesAnnouncement, SeriesTable } from "../../observe/metrics/series.ts";
+import type { LineChannel, LineEvents } from "../../os/files/line-socket.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
+import type { Sources } from "../config/snapshot-store.ts";
+import { SlotPlaces } from "./limit-usage.ts";
+import type { FromOldProcess, ToOldProcess } from "./old-process-messages.ts";
+import {
+  LASTING_SECONDS,
+  OldProcesses,
+  type SharedState,
+  SILENT_LOOKS_MAX,
+} from "./old-processes.ts";
+import { ReplacedProcess, UNATTENDED_MS } from "./replaced-process.ts";
+
+const sourcesOf = (...hashes: readonly string[]): Sources => ({
+  manifest: { payload: hashes.join(), signature: "", certificates: [] },
+  units: hashes.map((hash) => ({ hash, body: `body of ${hash}` })),
+});
+const keysOf = (root: string) => ({ identities: [], trustBundle: [root] });
+
+/** One cluster, whose slots begin at `first`. */
+function placesAt(first: number) {
+  const slots = new SharedSlots(new ArrayBuffer(1_024));
+  const clusters = [{ slots: { connections: first, requests: first + 2 } }];
+  const snapshot = { clusters, workloads: [] } as unknown as Snapshot;
+  const callerSlots = { first: 200, count: 8, step: 2 };
+  const slotKeys = () => [["db", first] as const];
+  return {
+    slots,
+    places: new SlotPlaces({ slots, callerSlots, snapshot: () => snapshot, slotKeys }),
+  };
+}
+
+class World {
+  readonly clock = new VirtualClock();
+  readonly did: string[] = [];
+  readonly sent: ToOldProcess[] = [];
+  readonly old = placesAt(70);
+  readonly #series: SeriesAnnouncement[] = [];
+  readonly table = new SeriesTable({ cells: 1_024 }, (one) => this.#series.push(one));
+  readonly process: ReplacedProcess;
+  state: SharedState = { keys: keysOf("one"), sources: sourcesOf("a", "b"), accessLog: "off" };
+  compiler: "works" | "fails" | "hangs" = "works";
+  isSilent = false;
+  /** Closes the newest channel, as the kernel does when the agent dies. */
+  killAgent = (): void => {};
+  #accept: ((channel: LineChannel<FromOldProcess>) => LineEvents<ToOldProcess>) | undefined;
+
+  constructor(isManaged = true) {
+    this.process = new ReplacedProcess(
+      { isManaged },
+      {
+        ...{ clock: this.clock, timers: this.clock, log: SILENT_LOG, places: this.old.places },
+        listen: (accept) => {
+          this.#accept = accept;
+          return { close() {} };
+        },
+        useKeys: ({ trustBundle }) => void this.did.push(`keys ${trustBundle}`),
+        useVersion: async ({ units }) => {
+          if (this.compiler === "hangs") await new Promise(() => {});
+          this.did.push(units.map(({ body }) => body).join());
+          return this.compiler === "works" ? ok(undefined) : err("unknown kind");
+        },
+        useAccessLog() {},
+        cut: () => void this.did.push("cut"),
+        series: () => [{ memory: this.table.memory, series: this.#series }],
+        facts: () => ({ build: "1.0", residentBytes: 1 }),
+      },
+    );
+    this.table.counter("calls").add(100);
+    this.old.slots.write(0, 3);
+    this.process.open();
+    this.process.begin();
+  }
+
+  startAgent() {
+    const { slots, places } = placesAt(90);
+    const agent = new OldProcesses(
+      { processesMax: 1 },
+      {
+        ...{ timers: this.clock, log: SILENT_LOG, places },
+        pids: () => [42],
+        connect: (_, events) => this.#connect(events),
+        kill: (pid) => void this.did.push(`kill ${pid}`),
+        state: () => this.state,
+      },
+    );
+    agent.attach();
+    return { agent, slots };
+  }
+
+  #connect(agent: LineEvents<FromOldProcess>): LineChannel<ToOldProcess> {
+    const later = (run: () => void): void => void this.clock.after(1, run);
+    const old = this.#accept?.({
+      send: (message) => later(() => this.isSilent || agent.onMessage(message)),
+      close: async () => later(() => agent.onClose()),
+    });
+    this.killAgent = () => old?.onClose();
+    return {
+      send: (message) => {
+        this.sent.push(message);
+        later(() => old?.onMessage(message));
+      },
+      close: async () => later(() => old?.onClose()),
+    };
+  }
+
+  async pass(ms: number, stepMs = 100): Promise<void> {
+    for (let passed = 0; passed < ms; passed += stepMs) {
+      this.clock.pass(stepMs);
+      await new Promise((resolve) => setImmediate(resolve));
+    }
+  }
+}
+
+test("an old process gets each change of keys, and of a burst of versions only the last one's new units", async () => {
+  const world = new World();
+  const { agent } = world.startAgent();
+  for (const last of ["c", "d"]) {
+    world.state = { ...world.state, sources: sourcesOf("a", last) };
+    agent.publish();
+  }
+  await world.pass(1_000);
+  world.state = { ...world.state, keys: keysOf("two") };
+  agent.publish();
+  await world.pass(100);
+  expect(world.did).toEqual(["keys one", "body of a,body of b", "body of a,body of d", "keys two"]);
+  expect(world.sent.at(-2)).toMatchObject({ units: ["a", { hash: "d" }] });
+});
+
+test("each count of an old process appears once, in the agent that serves at that time", async () => {
+  const world = new World();
+  const first = world.startAgent().agent;
+  world.table.counter("calls").add(5);
+  world.table.histogram("took", {}, [10]).observe(7);
+  await world.pass(3_000);
+  const second = world.startAgent().agent;
+  first.detach("replaced");
+  world.table.counter("calls").add(2);
+  void world.process.close();
+  await world.pass(100);
+  expect(renderPrometheus(first.series)).toMatch(/^calls 5\n[\s\S]*^took_sum 7\n/m);
+  expect(renderPrometheus(second.series)).toBe("# TYPE calls counter\ncalls 2\n");
+  expect([second.status, world.did.includes("cut")]).toEqual([[], false]);
+});
+
+test("its places count under the agent's limits once its relays have moved, and until it ends", async () => {
+  const world = new World();
+  for (const slot of [70, 72, 202]) world.old.slots.write(slot, 2);
+  const { slots } = world.startAgent();
+  const held = () => [0, 90, 92, 202].map((slot) => slots.read(slot));
+  for (const connections of [6, 5, 4, 3]) {
+    world.old.slots.write(0, connections);
+    await world.pass(1_000);
+  }
+  expect(held()).toEqual([0, 0, 0, 0]);
+  await world.pass(3_000);
+  expect(held()).toEqual([3, 2, 2, 2]);
+  void world.process.close();
+  await world.pass(100);
+  expect(held()).toEqual([0, 0, 0, 0]);
+});
+
+test("beyond the bound the oldest process ends, but not for young or empty ones", () => {
+  const clock = new VirtualClock();
+  const channels = new Map<number, LineEvents<FromOldProcess>>();
+  const stopped: number[] = [];
+  new OldProcesses(
+    { processesMax: 2 },
+    {
+      ...{ timers: clock, log: SILENT_LOG, places: placesAt(90).places, kill() {} },
+      pids: () => [1, 2, 3, 4],
+      connect: (pid, events) => {
+        channels.set(pid, events);
+        const send = ({ type }: ToOldProcess) => void (type === "stop" && stopped.push(pid));
+        return { send, close: async () => {} };
+      },
+      state: () => ({ keys: undefined, sources: undefined, accessLog: "off" }),
+    },
+  ).attach();
+  const report = (pid: number, replacedSeconds: number, connections: number): void => {
+    const facts = { build: "1.0", residentBytes: 1, series: [] };
+    channels.get(pid)?.onMessage({ type: "report", ...facts, replacedSeconds, connections });
+    clock.pass(2_000);
+  };
+  report(1, 5_000, 1);
+  report(2, 9_000, 1);
+  report(3, 4_000, 0);
+  report(4, LASTING_SECONDS - 1, 1);
+  expect(stopped).toEqual([]);
+  report(4, LASTING_SECONDS, 1);
+  report(2, 9_004, 1);
+  expect(stopped).toEqual([2]);
+});
+
+test("an old process that follows an agent has no time limit", async () => {
+  const world = new World();
+  world.startAgent();
+  await world.pass(1_000);
+  await world.pass(4 * UNATTENDED_MS, 60_000);
+  expect(world.did).toEqual(["keys one", "body of a,body of b"]);
+});
+
+test("an old process that cannot compile a version cuts its connections", async () => {
+  const world = new World();
+  world.compiler = "fails";
+  world.startAgent();
+  await world.pass(100);
+  expect(world.did.at(-1)).toBe("cut");
+});
+
+test.each(["reports", "applies"])("an old process that no longer %s is killed", async (what) => {
+  const world = new World();
+  if (what === "reports") world.isSilent = true;
+  else world.compiler = "hangs";
+  world.startAgent();
+  await world.pass(1_000 * (SILENT_LOOKS_MAX - 2), 1_000);
+  expect(world.did).not.toContain("kill 42");
+  await world.pass(3_000, 1_000);
+  expect(world.did.at(-1)).toBe("kill 42");
+});
+
+test("under systemd an old process exits when the serving agent dies", async () => {
+  const world = new World();
+  world.startAgent();
+  await world.pass(100);
+  world.killAgent();
+  await world.pass(300);
+  await world.process.abandoned;
+  expect(world.did.at(-1)).toBe("cut");
+});
+
+test.each(["older", "dead without systemd"])(
+  "connections stay for 15 minutes while the agent is %s",
+  async (agentIs) => {
+    const world = new World(agentIs === "older");
+    const { agent } = world.startAgent();
+    await world.pass(100);
+    agent.detach("replaced");
+    if (agentIs !== "older") world.killAgent();
+    await world.pass(UNATTENDED_MS - 60_000, 60_000);
+    expect(world.did).not.toContain("cut");
+    await world.pass(120_000, 60_000);
+    expect(world.did.at(-1)).toBe("cut");
+  },
+);

@@ -1,0 +1,193 @@
+// The serving agent's side of old processes that still hold connections (record 80). It sends them its keys and configuration, and
+// counts their connections and metrics as its own. It kills one that stops following, and ends the oldest of too many.
+// replaced-process.ts is the other side.
+import type { OldProcessStatus } from "../../api/session/admin.ts";
+import { SLACK_MS, type Timer, type Timers } from "../../base/clock.ts";
+import type { Log } from "../../base/log.ts";
+import type { AccessLogMode } from "../../observe/logs/access-log.ts";
+import type { TableView } from "../../observe/metrics/prometheus.ts";
+import { GrownTable } from "../../observe/metrics/series-growth.ts";
+import type { LineChannel, LineEvents } from "../../os/files/line-socket.ts";
+import type { Sources } from "../config/snapshot-store.ts";
+import type { ThreadKeys } from "../supervisor/thread-messages.ts";
+import type { SlotPlaces } from "./limit-usage.ts";
+import {
+  type FromOldProcess,
+  type OldProcessReport,
+  REPORT_EVERY_MS,
+  type ToOldProcess,
+} from "./old-process-messages.ts";
+
+/** A part is sent again when it is another object. Undefined: not loaded yet. */
+export interface SharedState {
+  readonly keys: ThreadKeys | undefined;
+  readonly sources: Sources | undefined;
+  readonly accessLog: AccessLogMode;
+}
+
+export interface OldProcessesDeps {
+  /** Processes that have a socket. */
+  pids(): readonly number[];
+  connect(pid: number, events: LineEvents<FromOldProcess>): LineChannel<ToOldProcess>;
+  kill(pid: number): void;
+  state(): SharedState;
+  readonly places: Pick<SlotPlaces, "count">;
+  readonly timers: Timers;
+  readonly log: Log;
+}
+
+/** Looks without a report, or without `applied`, before the process is killed. They are counted, so a paused machine kills none. */
+export const SILENT_LOOKS_MAX = 30;
+/** A process counts under the bound from this age on. By then its idle HTTP connections have ended, so they cost no older stream its life. */
+export const LASTING_SECONDS = 960;
+
+interface Old {
+  readonly pid: number;
+  readonly channel: LineChannel<ToOldProcess>;
+  sent: { -readonly [part in keyof SharedState]?: SharedState[part] };
+  report: OldProcessReport | undefined;
+  release: (() => void) | undefined;
+  silentLooks: number;
+  /** Undefined: it has applied the last version. */
+  behindLooks: number | undefined;
+  isEnding: boolean;
+}
+
+export class OldProcesses {
+  readonly #processesMax: number;
+  readonly #deps: OldProcessesDeps;
+  readonly #all = new Set<Old>();
+  #table: GrownTable | undefined;
+  #look: Timer | undefined;
+
+  constructor({ processesMax }: { readonly processesMax: number }, deps: OldProcessesDeps) {
+    this.#processesMax = processesMax;
+    this.#deps = deps;
+  }
+
+  /** Oldest first. */
+  get status(): readonly OldProcessStatus[] {
+    return [...this.#all]
+      .flatMap(({ pid, report }) => {
+        if (report === undefined) return [];
+        const { build, replacedSeconds, connections, residentBytes } = report;
+        return { pid, build, replacedSeconds, connections, residentBytes };
+      })
+      .sort((one, other) => other.replacedSeconds - one.replacedSeconds);
+  }
+
+  /** Counts of old processes since this one serves. */
+  get series(): readonly TableView[] {
+    return this.#table === undefined ? [] : [this.#table];
+  }
+
+  /** Call when this process has become the host's agent. */
+  attach(): void {
+    this.detach("replaced");
+    for (const pid of this.#deps.pids()) {
+      const channel = this.#deps.connect(pid, {
+        onMessage: (message) => this.#take(old, message),
+        onClose: () => this.#lose(old),
+      });
+      const unknown = { report: undefined, release: undefined, behindLooks: undefined };
+      const old: Old = { pid, channel, sent: {}, silentLooks: 0, isEnding: false, ...unknown };
+      this.#all.add(old);
+    }
+    this.publish();
+    this.#lookSoon();
+  }
+
+  /** `replaced`: they follow the successor. `stop`: they drain and exit, as this process does. */
+  detach(reason: "replaced" | "stop"): void {
+    this.#look?.cancel();
+    for (const { channel, release } of this.#all) {
+      channel.send({ type: reason });
+      void channel.close();
+      release?.();
+    }
+    this.#all.clear();
+  }
+
+  /** Call when the state has changed. A process gets the newest version once it has applied the previous one. */
+  publish(): void {
+    if (this.#all.size === 0) return;
+    const { keys, sources, accessLog } = this.#deps.state();
+    for (const old of this.#all) {
+      const { channel, sent } = old;
+      if (keys !== undefined && keys !== sent.keys) channel.send({ type: "keys", keys });
+      if (accessLog !== sent.accessLog) channel.send({ type: "access_log", mode: accessLog });
+      old.sent = { ...sent, keys, accessLog };
+      if (sources === undefined || sources === sent.sources || old.behindLooks !== undefined)
+        continue;
+      const known = new Set(sent.sources?.units.map(({ hash }) => hash));
+      const units = sources.units.map((unit) => (known.has(unit.hash) ? unit.hash : unit));
+      channel.send({ type: "version", manifest: sources.manifest, units });
+      old.sent.sources = sources;
+      old.behindLooks = 0;
+    }
+  }
+
+  #take(old: Old, message: FromOldProcess): void {
+    if (message.type === "applied") {
+      old.behindLooks = undefined;
+      this.publish();
+    }
+    if (message.type !== "report") return;
+    old.report = message;
+    old.silentLooks = 0;
+    // Released first: a moment of too few places refuses no caller.
+    old.release?.();
+    old.release = message.held && this.#deps.places.count(message.held);
+    for (const grown of message.series) {
+      this.#table ??= new GrownTable();
+      this.#table.add(grown);
+    }
+  }
+
+  #lose(old: Old): void {
+    this.#all.delete(old);
+    old.release?.();
+    const connections = old.report?.connections ?? 0;
+    if (connections > 0)
+      this.#deps.log.warn("an old process died with open connections", {
+        pid: old.pid,
+        connections,
+      });
+  }
+
+  #lookSoon(): void {
+    if (this.#all.size === 0) return;
+    const look = (): void => {
+      for (const old of this.#all) this.#watch(old);
+      this.#endSurplus();
+      this.publish();
+      this.#lookSoon();
+    };
+    this.#look = this.#deps.timers.after(REPORT_EVERY_MS - SLACK_MS, look, SLACK_MS);
+  }
+
+  /** A refused upgrade would lose nothing, but any client of a gateway could then block a security fix. */
+  #endSurplus(): void {
+    const ageOf = ({ report }: Old): number => report?.replacedSeconds ?? 0;
+    const lasting = [...this.#all]
+      .filter((old) => !old.isEnding && old.report?.connections && ageOf(old) >= LASTING_SECONDS)
+      .sort((one, other) => ageOf(one) - ageOf(other));
+    for (const old of lasting.slice(this.#processesMax)) {
+      this.#deps.log.warn("more old processes than --upgrade-processes-max: ending the oldest", {
+        pid: old.pid,
+        connections: old.report?.connections,
+      });
+      old.isEnding = true;
+      old.channel.send({ type: "stop" });
+    }
+  }
+
+  #watch(old: Old): void {
+    if (old.behindLooks !== undefined) old.behindLooks++;
+    if (Math.max(++old.silentLooks, old.behindLooks ?? 0) !== SILENT_LOOKS_MAX) return;
+    this.#deps.log.error("an old process stopped following the configuration: killing it", {
+      pid: old.pid,
+    });
+    this.#deps.kill(old.pid);
+  }
+}

@@ -1,0 +1,40 @@
+// The memory of parked relays. agent/proxy/handover/relay-mover.test.ts has their life.
+import { expect, test } from "bun:test";
+import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
+import { type MovedRelay, NO_BYTES } from "../../base/net/relay-state.ts";
+import { PARKED_BYTES_MAX, ParkedRelays } from "./parked-relays.ts";
+
+function parking() {
+  const dropped: string[] = [];
+  const parked = new ParkedRelays(
+    { relaysMax: 65_536 },
+    {
+      timers: new VirtualClock(),
+      slots: { add: () => 0 },
+      adopt: () => false,
+      drop: ({ down }) => void dropped.push(down.end.peerAddress),
+    },
+  );
+  const park = (peerAddress: string, length: number): void => {
+    const end = { is: "socket", fd: -1, peerAddress, peerPort: 1 } as const;
+    const up = { end, unsent: NO_BYTES, unread: NO_BYTES, sentBytes: 0 };
+    const down = { ...up, unread: { length } as Uint8Array };
+    parked.add({ down, up, ageMs: 0, idleMs: 0, facts: {} } satisfies MovedRelay);
+  };
+  return { parked, park, dropped };
+}
+
+test("a host that has filled the memory gives way to another host's relay", () => {
+  const { park, dropped } = parking();
+  for (let at = 0; at < 8; at++) park("hostile", PARKED_BYTES_MAX / 8);
+  park("honest", 10 << 20);
+  expect(dropped).toEqual(["hostile"]);
+  park("hostile", PARKED_BYTES_MAX / 8);
+  expect(dropped).toEqual(["hostile", "hostile"]);
+});
+
+test("relays with few bytes are bounded too", () => {
+  const { parked, park } = parking();
+  for (let at = 0; at < 5_000; at++) park("hostile", 131_072);
+  expect(parked.size * 131_072).toBe(2 * PARKED_BYTES_MAX);
+});

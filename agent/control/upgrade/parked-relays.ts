@@ -1,0 +1,232 @@
+// Relays that no data thread has at the moment. One whose peer dials again waits here for the thread that gets the new connection. The others
+// go to a thread at once. A process that ends passes all of them on.
+//
+//   holding --serve()--> serving --hold()--> holding --passOn()--> passing on
+import type { Timer, Timers } from "../../base/clock.ts";
+import { Crowd } from "../../base/fair-set.ts";
+import {
+  bytesIn,
+  claimKeyOf,
+  type MovedRelay,
+  WAITS_MAX,
+  waitMsOf,
+} from "../../base/net/relay-state.ts";
+import type { Slots } from "../../base/slots.ts";
+
+export interface ParkedRelaysDeps {
+  readonly timers: Timers;
+  readonly slots: Pick<Slots, "add">;
+  /** False: no thread serves. */
+  adopt(relay: MovedRelay): boolean;
+  /** Resets its sockets. `reason`: a label of ironmesh_connections_lost_total. */
+  drop(relay: MovedRelay, reason: string): void;
+}
+
+/** Gives relays to the next process, and closes our descriptors of those that were sent. */
+export type PassOn = (relays: readonly MovedRelay[]) => "sent" | "full" | "failed";
+/** False: the thread that asked has ended. */
+type Answer = (relay: MovedRelay | undefined) => boolean;
+
+/** Of all relays here. Beyond it the host with the most bytes gives way. Its relays with few bytes are taken up to twice as much. */
+export const PARKED_BYTES_MAX = 256 << 20;
+const FEW_BYTES = 131_072;
+/** A request to resume may overtake its relay, which another thread or the old process is still parking. */
+const CLAIM_MS = 2_000;
+const RETRY_MS = 20;
+/** Of one parcel. */
+const RELAYS_MAX = 126;
+const BYTES_MAX = 16 << 20;
+
+interface Parked {
+  readonly relay: MovedRelay;
+  readonly key: string | undefined;
+  limit: Timer | undefined;
+}
+
+export class ParkedRelays {
+  readonly #deps: ParkedRelaysDeps;
+  /** By the host that calls. */
+  readonly #all: Crowd<Parked>;
+  readonly #byKey = new Map<string, Parked>();
+  readonly #claims = new Map<string, { readonly answer: Answer; readonly limit: Timer }>();
+  /** Relays that were claimed while others waited, by the host that calls. */
+  readonly #progress = new Map<string, number>();
+  readonly #bytesOf = new Map<string, number>();
+  #bytes = 0;
+  #state: "holding" | "serving" | PassOn = "holding";
+  #retry: Timer | undefined;
+
+  constructor({ relaysMax }: { readonly relaysMax: number }, deps: ParkedRelaysDeps) {
+    this.#deps = deps;
+    this.#all = new Crowd(relaysMax);
+  }
+
+  get size(): number {
+    return this.#all.size;
+  }
+
+  add(relay: MovedRelay): void {
+    const key = claimKeyOf(relay);
+    if (this.#state === "serving" && this.#give(relay, key)) return;
+    if ((key !== undefined && this.#byKey.has(key)) || !this.#makeRoomForBytes(relay)) {
+      this.#deps.drop(relay, "overflow");
+      return;
+    }
+    const room = this.#all.makeRoom(callerOf(relay), () => true);
+    if (typeof room === "object") this.#drop(room.ends, "overflow");
+    const parked: Parked = { relay, key, limit: undefined };
+    this.#wait(parked, WAITS_MAX);
+    this.#all.add(callerOf(relay), parked);
+    if (key !== undefined) this.#byKey.set(key, parked);
+    this.#count(relay, 1);
+    if (key === undefined || this.#state !== "serving") this.#flushAfter(0);
+  }
+
+  #makeRoomForBytes(relay: MovedRelay): boolean {
+    const bytes = bytesIn(relay);
+    const own = (this.#bytesOf.get(callerOf(relay)) ?? 0) + bytes;
+    while (bytes > 0 && this.#bytes + bytes > PARKED_BYTES_MAX) {
+      const loser = this.#largestOfHostAbove(own);
+      if (loser === undefined)
+        return bytes <= FEW_BYTES && this.#bytes + bytes <= 2 * PARKED_BYTES_MAX;
+      this.#drop(loser, "overflow");
+    }
+    return true;
+  }
+
+  /** The largest relay of the host with the most bytes. Undefined: no host has more than `bytes`. */
+  #largestOfHostAbove(bytes: number): Parked | undefined {
+    let [host, most] = ["", bytes];
+    for (const [one, held] of this.#bytesOf) if (held > most) [host, most] = [one, held];
+    let largest: Parked | undefined;
+    for (const parked of most > bytes ? this.#all.of(host) : [])
+      if (largest === undefined || bytesIn(parked.relay) > bytesIn(largest.relay)) largest = parked;
+    return largest;
+  }
+
+  #count(relay: MovedRelay, sign: 1 | -1): void {
+    const [host, bytes] = [callerOf(relay), sign * bytesIn(relay)];
+    const held = (this.#bytesOf.get(host) ?? 0) + bytes;
+    if (held === 0) this.#bytesOf.delete(host);
+    else this.#bytesOf.set(host, held);
+    this.#bytes += bytes;
+    for (const slot of relay.slots ?? []) this.#deps.slots.add(slot, sign);
+  }
+
+  #wait(parked: Parked, times: number): void {
+    const { end } = parked.relay.down;
+    const before = this.#progress.get(end.peerAddress);
+    const look = (): void => {
+      const isStuck = this.#progress.get(end.peerAddress) === before;
+      if (times === 1 || isStuck) this.#drop(parked, "timeout");
+      else this.#wait(parked, times - 1);
+    };
+    const waitMs = waitMsOf(end.is === "socket" || end.isAnnounced);
+    parked.limit = this.#deps.timers.after(waitMs, look, 0);
+  }
+
+  /** `answer` gets undefined if no relay has that key within CLAIM_MS, whether the id is wrong or the identity. */
+  claim(key: string, answer: Answer): void {
+    this.#takeClaim(key)?.(undefined);
+    const limit = this.#deps.timers.after(CLAIM_MS, () => this.#takeClaim(key)?.(undefined));
+    this.#claims.set(key, { answer, limit });
+    const parked = this.#byKey.get(key);
+    if (parked !== undefined && this.#state === "serving" && this.#give(parked.relay, key))
+      this.#remove(parked);
+  }
+
+  serve(): void {
+    this.#state = "serving";
+    this.flush();
+  }
+
+  hold(): void {
+    this.#become("holding");
+  }
+
+  passOn(to: PassOn): void {
+    this.#become(to);
+    this.flush();
+  }
+
+  /** Peers ask again, and reach the next process. */
+  #become(state: "holding" | PassOn): void {
+    this.#state = state;
+    for (const key of [...this.#claims.keys()]) this.#takeClaim(key)?.(undefined);
+  }
+
+  /** Gives away what can go now. */
+  flush(): void {
+    this.#retry?.cancel();
+    this.#retry = undefined;
+    const state = this.#state;
+    if (state === "holding") return;
+    if (state !== "serving") this.#send(state);
+    else
+      for (const parked of this.#all.all()) {
+        if (this.#give(parked.relay, parked.key)) this.#remove(parked);
+        else if (parked.key === undefined) this.#flushAfter(RETRY_MS);
+      }
+  }
+
+  #flushAfter(ms: number): void {
+    this.#retry ??= this.#deps.timers.after(ms, () => this.flush());
+  }
+
+  #send(to: PassOn): void {
+    for (const parcel of parcelsOf(this.#all.all())) {
+      const outcome = to(parcel.map(({ relay }) => relay));
+      if (outcome === "full") {
+        this.#flushAfter(RETRY_MS);
+        return;
+      }
+      for (const parked of parcel)
+        if (outcome === "sent") this.#remove(parked);
+        else this.#drop(parked, "not_passed_on");
+    }
+  }
+
+  #give(relay: MovedRelay, key: string | undefined): boolean {
+    if (key === undefined) return this.#deps.adopt(relay);
+    if (this.#takeClaim(key)?.(relay) !== true) return false;
+    const caller = callerOf(relay);
+    if (this.size > 0) this.#progress.set(caller, (this.#progress.get(caller) ?? 0) + 1);
+    return true;
+  }
+
+  #takeClaim(key: string): Answer | undefined {
+    const claim = this.#claims.get(key);
+    this.#claims.delete(key);
+    claim?.limit.cancel();
+    return claim?.answer;
+  }
+
+  #drop(parked: Parked, reason: string): void {
+    this.#remove(parked);
+    this.#deps.drop(parked.relay, reason);
+  }
+
+  #remove(parked: Parked): void {
+    parked.limit?.cancel();
+    this.#all.delete(callerOf(parked.relay), parked);
+    if (parked.key !== undefined) this.#byKey.delete(parked.key);
+    this.#count(parked.relay, -1);
+    if (this.size === 0) this.#progress.clear();
+  }
+}
+
+const callerOf = ({ down }: MovedRelay): string => down.end.peerAddress;
+
+function* parcelsOf(all: Iterable<Parked>): Iterable<readonly Parked[]> {
+  let parcel: Parked[] = [];
+  let bytes = 0;
+  for (const parked of all) {
+    parcel.push(parked);
+    bytes += bytesIn(parked.relay);
+    if (parcel.length < RELAYS_MAX && bytes < BYTES_MAX) continue;
+    yield parcel;
+    parcel = [];
+    bytes = 0;
+  }
+  if (parcel.length > 0) yield parcel;
+}

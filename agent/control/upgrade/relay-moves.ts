@@ -1,0 +1,271 @@
+// The main thread's part in moving relays between processes (docs/decisions/0073-resumed-connections.md). In an upgrade they go through a
+// mailbox that the successor inherits. In a restart they wait in the service manager's store.
+import { type Clock, SLACK_MS, type Timer, type Timers } from "../../base/clock.ts";
+import type { Log } from "../../base/log.ts";
+import { type MovedRelay, withoutBytes } from "../../base/net/relay-state.ts";
+import type { Slots } from "../../base/slots.ts";
+import type { KeptDescriptor, Notifier } from "../../os/process/sd-notify.ts";
+import { PARCEL_FORMAT, Parcels, STORED_PARCEL } from "../../os/tcp/fd-passing.ts";
+import type { MovingFromThread, MovingToThread } from "../supervisor/moving-messages.ts";
+import { ParkedRelays } from "./parked-relays.ts";
+
+export interface MovingThread {
+  readonly handle: { send(message: MovingToThread): void };
+  readonly descriptors: { readonly epoll: number } | undefined;
+  readonly serving: { readonly version: number };
+  readonly stage: string;
+  readonly isDrained: boolean;
+}
+
+export interface RelayMovesDeps {
+  readonly clock: Pick<Clock, "nowMs">;
+  readonly timers: Timers;
+  readonly log: Log;
+  readonly slots: Slots;
+  threads(): readonly MovingThread[];
+}
+
+/** The name tells the format: a successor that does not know it closes the mailbox, and relays stay with the old process. */
+const MAILBOX = `mailbox.${PARCEL_FORMAT}`;
+export const holdsRelays = ({ name }: KeptDescriptor): boolean =>
+  name === MAILBOX || name === STORED_PARCEL;
+
+/** In a restart, how long peers may take to pause. A stalled link needs 1.5 s until it reads again. */
+export const MOVE_LIMIT_MS = 5_000;
+const CUT_MS = 500;
+const POLL_MS = 5;
+const POLL_QUIET_MS = 300;
+/** After this long without a parcel the predecessor has moved what it could. */
+const QUIET_MS = 3_000;
+
+export class RelayMoves {
+  readonly #deps: RelayMovesDeps;
+  readonly #parked: ParkedRelays;
+  readonly #ready = new WeakSet<MovingThread>();
+  readonly #lost = new Map<string, number>();
+  #made: Parcels | undefined;
+  #inbox: number | undefined;
+  #outbox: ReturnType<Parcels["openMailbox"]>;
+  #poll: Timer | undefined;
+  #heardMs = 0;
+  #turn = 0;
+  #hasServed = false;
+
+  /** `kept`: the descriptors that holdsRelays() is true for. */
+  constructor(
+    { relaysMax, kept }: { readonly relaysMax: number; readonly kept: readonly KeptDescriptor[] },
+    deps: RelayMovesDeps,
+  ) {
+    this.#deps = deps;
+    this.#parked = new ParkedRelays(
+      { relaysMax },
+      {
+        timers: deps.timers,
+        slots: deps.slots,
+        adopt: (relay) => this.#adopt(relay),
+        drop: (relay, reason) => {
+          this.#parcels.reset(relay);
+          this.#countLost(reason, 1);
+          this.#nextServing()?.handle.send({ type: "dropped", relay: withoutBytes(relay) });
+        },
+      },
+    );
+    this.#inbox = kept.find(({ name }) => name === MAILBOX)?.fd;
+    const stored = kept.filter(({ name }) => name === STORED_PARCEL).map(({ fd }) => fd);
+    if (stored.length === 0) return;
+    const { relays, lost } = this.#parcels.recover(stored);
+    deps.log.info("took over TCP connections of the previous process", {
+      connections: relays.length,
+    });
+    for (const relay of relays) this.#parked.add(relay);
+    if (lost > 0) this.#countLost("bytes_lost", lost);
+  }
+
+  get #parcels(): Parcels {
+    this.#made ??= new Parcels();
+    return this.#made;
+  }
+
+  /** A predecessor can pass its relays on to this process. */
+  get hasInbox(): boolean {
+    return this.#inbox !== undefined;
+  }
+  get isEmpty(): boolean {
+    return this.#parked.size === 0;
+  }
+
+  /** The threads serve a snapshot. */
+  serve(): void {
+    if (this.#hasServed) return;
+    this.#hasServed = true;
+    this.#parked.serve();
+  }
+
+  /** This process is the host's agent from now on: its predecessor begins to send. */
+  succeed(): void {
+    this.#heardMs = this.#deps.clock.nowMs();
+    this.#pollInbox();
+  }
+
+  heard(thread: MovingThread, message: MovingFromThread): void {
+    if (message.type === "parked") this.#parked.add(message.relay);
+    else if (message.type === "only_movable") this.#ready.add(thread);
+    else {
+      this.#readInbox();
+      this.#parked.claim(message.key, (relay) => {
+        if (!this.#deps.threads().includes(thread)) return false;
+        if (relay !== undefined) this.#holdFor(thread, relay);
+        thread.handle.send({ type: "claimed", turn: message.turn, relay });
+        return true;
+      });
+    }
+  }
+
+  #nextServing(): MovingThread | undefined {
+    const serving = this.#deps
+      .threads()
+      .filter(({ stage, serving }) => stage === "serves" && serving.version >= 0);
+    return serving[this.#turn++ % serving.length];
+  }
+
+  #adopt(relay: MovedRelay): boolean {
+    const thread = this.#nextServing();
+    if (thread === undefined) return false;
+    this.#holdFor(thread, relay);
+    thread.handle.send({ type: "adopt", relay });
+    return true;
+  }
+
+  #holdFor({ descriptors }: MovingThread, relay: MovedRelay): void {
+    if (descriptors !== undefined) this.#parcels.holdIn(descriptors.epoll, relay);
+  }
+
+  /** One log line and one message a second at most. */
+  #countLost(reason: string, count: number): void {
+    if (this.#lost.size === 0) this.#deps.timers.after(1_000, () => this.#tellLost());
+    this.#lost.set(reason, (this.#lost.get(reason) ?? 0) + count);
+  }
+
+  #tellLost(): void {
+    for (const [reason, count] of this.#lost)
+      this.#deps.threads()[0]?.handle.send({ type: "lost", reason, count });
+    this.#lost.clear();
+  }
+
+  // ---- from a predecessor
+
+  #pollInbox(): void {
+    this.#readInbox();
+    if (this.#inbox === undefined) return;
+    const [afterMs, slackMs] = this.#isInboxQuiet ? [POLL_QUIET_MS, SLACK_MS] : [POLL_MS, 0];
+    this.#poll = this.#deps.timers.after(afterMs, () => this.#pollInbox(), slackMs);
+  }
+
+  get #isInboxQuiet(): boolean {
+    return this.#inbox === undefined || this.#deps.clock.nowMs() - this.#heardMs > QUIET_MS;
+  }
+
+  #readInbox(): void {
+    while (this.#inbox !== undefined) {
+      const relays = this.#parcels.receive(this.#inbox);
+      if (relays === "empty") return;
+      if (relays === "closed") {
+        this.#parcels.close(this.#inbox);
+        this.#inbox = undefined;
+        return;
+      }
+      this.#heardMs = this.#deps.clock.nowMs();
+      for (const relay of relays) this.#parked.add(relay);
+    }
+  }
+
+  #closeInbox(): void {
+    this.#poll?.cancel();
+    if (this.#inbox !== undefined) this.#parcels.refuseMore(this.#inbox);
+    this.#readInbox();
+  }
+
+  // ---- to the next process
+
+  /** For a successor that is about to start. settleMailbox() follows. */
+  openMailbox(): readonly KeptDescriptor[] {
+    this.#outbox = this.#parcels.openMailbox();
+    return this.#outbox === undefined ? [] : [{ name: MAILBOX, fd: this.#outbox.reader }];
+  }
+
+  /** `isTaken`: the successor serves, and reads the mailbox. */
+  settleMailbox(isTaken: boolean): void {
+    if (this.#outbox === undefined) return;
+    this.#parcels.close(this.#outbox.reader);
+    if (isTaken) return;
+    this.#parcels.close(this.#outbox.writer);
+    this.#outbox = undefined;
+  }
+
+  /** An upgrade. `drain` begins the threads' drain. Resolves when they have drained and the successor has every relay. */
+  async handOver(drain: () => Promise<void>): Promise<void> {
+    const writer = this.#outbox?.writer;
+    this.#hasServed = true;
+    this.#parked.passOn((relays) => {
+      const outcome = writer === undefined ? "failed" : this.#parcels.send(writer, relays);
+      if (outcome === "sent") for (const relay of relays) this.#parcels.release(relay);
+      return outcome;
+    });
+    const drained = drain();
+    if (writer === undefined) {
+      this.#tellAll({ type: "stop_moving" });
+      this.#closeInbox();
+      this.#deps.log.warn(
+        "the new agent cannot take over TCP connections: they stay with this process",
+      );
+    } else {
+      this.#tellAll({ type: "move_out", limitMs: undefined });
+      void this.#until(() => !this.#parcels.hasReader(writer), POLL_QUIET_MS).then(() =>
+        this.#tellAll({ type: "stop_moving" }),
+      );
+    }
+    await drained;
+    await this.#until(() => this.#isInboxQuiet);
+    this.#closeInbox();
+    await this.#until(() => this.isEmpty);
+  }
+
+  /** A restart. Relays go on until all other connections have ended, so that their pause is short. `drain` is as in handOver(). */
+  async store(drain: () => Promise<unknown>, notifier: Pick<Notifier, "tell">): Promise<void> {
+    this.#hasServed = true;
+    this.#parked.hold();
+    const drained = drain();
+    const isReady = (thread: MovingThread): boolean => thread.isDrained || this.#ready.has(thread);
+    await Promise.race([this.#until(() => this.#deps.threads().every(isReady)), drained]);
+    await this.#until(() => this.#isInboxQuiet); // the predecessor is told to stop too
+    this.#tellAll({ type: "move_out", limitMs: MOVE_LIMIT_MS });
+    // Peers wait from now on, so a reader that takes its last bytes slowly must not delay the restart.
+    await Promise.race([drained, this.#wait(MOVE_LIMIT_MS + CUT_MS)]);
+    this.#closeInbox();
+    const connections = this.#parked.size;
+    this.#parked.passOn((relays) => {
+      const stored = this.#parcels.store(relays, notifier);
+      if (stored === undefined) {
+        this.#deps.log.error("failed to store TCP connections", { connections: relays.length });
+        return "failed";
+      }
+      for (const relay of relays) this.#parcels.release(relay);
+      this.#parcels.close(stored);
+      return "sent";
+    });
+    if (connections > 0)
+      this.#deps.log.info("stored TCP connections for the next process", { connections });
+  }
+
+  #tellAll(message: MovingToThread): void {
+    for (const { handle } of this.#deps.threads()) handle.send(message);
+  }
+
+  async #until(holds: () => boolean, everyMs = POLL_MS): Promise<void> {
+    while (!holds()) await this.#wait(everyMs);
+  }
+
+  #wait(ms: number): Promise<void> {
+    return new Promise((resolve) => this.#deps.timers.after(ms, resolve, 0));
+  }
+}

@@ -1,0 +1,206 @@
+// This process after an upgrade, while it holds connections that cannot move (record 80). It has no session with the server.
+// The serving agent (old-processes.ts) sends it keys and configuration, and it reports its connections and metrics.
+//
+//   unattended --an agent connects--> following --that agent is replaced--> unattended --15 minutes--> cuts its connections
+//                                         \--that agent dies, or a version does not compile--> cuts its connections
+import type { Unit } from "../../api/session/session.ts";
+import { type Clock, SLACK_MS, type Timer, type Timers } from "../../base/clock.ts";
+import type { Log } from "../../base/log.ts";
+import type { Result } from "../../base/result.ts";
+import type { AccessLogMode } from "../../observe/logs/access-log.ts";
+import type { TableView } from "../../observe/metrics/prometheus.ts";
+import { SeriesGrowth } from "../../observe/metrics/series-growth.ts";
+import type { LineChannel, LineEvents } from "../../os/files/line-socket.ts";
+import type { Sources } from "../config/snapshot-store.ts";
+import type { ThreadKeys } from "../supervisor/thread-messages.ts";
+import type { SlotPlaces } from "./limit-usage.ts";
+import { type FromOldProcess, REPORT_EVERY_MS, type ToOldProcess } from "./old-process-messages.ts";
+
+export interface ReplacedProcessConfig {
+  /** A service manager restarts the agent when it dies. */
+  readonly isManaged: boolean;
+}
+
+export interface ReplacedProcessDeps {
+  /** Throws if the socket cannot be made. */
+  listen(accept: (channel: LineChannel<FromOldProcess>) => LineEvents<ToOldProcess>): {
+    close(): void;
+  };
+  useKeys(keys: ThreadKeys): void;
+  /** Compiles and serves a version. The error is the compiler's reason. */
+  useVersion(sources: Sources): Promise<Result<unknown, string>>;
+  useAccessLog(mode: AccessLogMode): void;
+  /** Resets all connections now. */
+  cut(): void;
+  series(): readonly TableView[];
+  facts(): { readonly build: string; readonly residentBytes: number };
+  readonly places: Pick<SlotPlaces, "connections" | "read">;
+  readonly clock: Pick<Clock, "nowMs">;
+  readonly timers: Timers;
+  readonly log: Log;
+}
+
+/** For a successor from before record 80, which sends no configuration. It is the limit that such builds have themselves. */
+export const UNATTENDED_MS = 900_000;
+/** Between two compilations, so that a burst of versions costs few. */
+const REST_MS = 250;
+/** For the last access records, and for the last report. */
+const FLUSH_MS = 200;
+
+export class ReplacedProcess {
+  readonly #config: ReplacedProcessConfig;
+  readonly #deps: ReplacedProcessDeps;
+  readonly #growth = new SeriesGrowth();
+  readonly #begun = Promise.withResolvers<void>();
+  readonly #stopped = Promise.withResolvers<void>();
+  readonly #abandoned = Promise.withResolvers<void>();
+  /** Messages are applied in order, and none before begin(). */
+  #turn = this.#begun.promise;
+  #listener: { close(): void } | undefined;
+  #agent: LineChannel<FromOldProcess> | undefined;
+  #replacedMs: number | undefined;
+  #unattended: Timer | undefined;
+  #reporting: Timer | undefined;
+  /** At the previous report; `settled` once two reports agreed. */
+  #connections: number | "settled" = -1;
+
+  constructor(config: ReplacedProcessConfig, deps: ReplacedProcessDeps) {
+    this.#config = config;
+    this.#deps = deps;
+  }
+
+  /** Resolves when the serving agent says that the service stops. */
+  get stopped(): Promise<void> {
+    return this.#stopped.promise;
+  }
+
+  /** Resolves when this process must exit, because the serving agent died. */
+  get abandoned(): Promise<void> {
+    return this.#abandoned.promise;
+  }
+
+  /** Call before the successor starts: it connects as soon as it serves. begin() or close() follows. */
+  open(): void {
+    try {
+      this.#listener = this.#deps.listen((channel) => this.#accept(channel));
+    } catch (cause) {
+      this.#deps.log.warn("cannot open the socket for the next agent", { reason: String(cause) });
+    }
+  }
+
+  /** The successor serves. */
+  begin(): void {
+    this.#replacedMs = this.#deps.clock.nowMs();
+    this.#growth.take(this.#deps.series()); // the successor's counters begin at 0
+    this.#begun.resolve();
+    if (this.#agent === undefined) this.#awaitAgent();
+    this.#report();
+    this.#reportSoon();
+  }
+
+  /** Resolves when the last report has left. */
+  async close(): Promise<void> {
+    this.#report(true);
+    this.#unattended?.cancel();
+    this.#reporting?.cancel();
+    this.#listener?.close();
+    const closed = this.#agent?.close();
+    this.#listener = undefined;
+    this.#agent = undefined;
+    if (closed !== undefined) await Promise.race([closed, this.#wait(FLUSH_MS)]);
+  }
+
+  #accept(channel: LineChannel<FromOldProcess>): LineEvents<ToOldProcess> {
+    this.#agent = channel;
+    this.#unattended?.cancel();
+    this.#report();
+    let units = new Map<string, Unit>();
+    const isCurrent = (): boolean => this.#agent === channel;
+    const apply = async (message: ToOldProcess): Promise<void> => {
+      if (!isCurrent()) return;
+      if (message.type === "keys") this.#deps.useKeys(message.keys);
+      else if (message.type === "access_log") this.#deps.useAccessLog(message.mode);
+      else if (message.type === "version") {
+        const all = message.units.map((unit) => unitOf(unit, units));
+        units = new Map(all.map((unit) => [unit.hash, unit]));
+        const used = await this.#deps.useVersion({ manifest: message.manifest, units: all });
+        if (!used.ok) this.#cut("cannot compile the new configuration", used.error);
+        this.#deps.timers.after(REST_MS, () => channel.send({ type: "applied" }));
+      }
+    };
+    let isExpected = false;
+    return {
+      onMessage: (message) => {
+        isExpected ||= message.type === "stop" || message.type === "replaced";
+        if (message.type === "stop") this.#stopped.resolve();
+        this.#turn = this.#turn
+          .then(() => apply(message))
+          .catch((cause: unknown) => this.#cut("cannot follow the serving agent", String(cause)));
+      },
+      onClose: () => {
+        if (isCurrent()) this.#loseAgent(isExpected);
+      },
+    };
+  }
+
+  #loseAgent(isExpected: boolean): void {
+    this.#agent = undefined;
+    if (this.#replacedMs === undefined) return; // the upgrade fails
+    if (isExpected || !this.#config.isManaged) {
+      this.#awaitAgent();
+      return;
+    }
+    // The dead agent descends from this process, so systemd misses its end while this one lives. The restart would kill this one anyway.
+    this.#cut("the serving agent died", "systemd restarts the service");
+    void this.#wait(FLUSH_MS).then(this.#abandoned.resolve);
+  }
+
+  #awaitAgent(): void {
+    this.#unattended = this.#deps.timers.after(UNATTENDED_MS, () =>
+      this.#cut("no agent sent its configuration for 15 minutes", "it is down, or an older build"),
+    );
+  }
+
+  #cut(problem: string, reason: string): void {
+    const { log, places, cut } = this.#deps;
+    const { connections } = places;
+    if (connections > 0)
+      log.error(`${problem}: this old process resets its connections`, { reason, connections });
+    cut();
+  }
+
+  #reportSoon(): void {
+    const report = (): void => {
+      const { connections } = this.#deps.places;
+      // A relay that moves would count twice for a second, and the successor could refuse it.
+      if (this.#connections !== "settled")
+        this.#connections = this.#connections === connections ? "settled" : connections;
+      this.#report();
+      this.#reportSoon();
+    };
+    this.#reporting = this.#deps.timers.after(REPORT_EVERY_MS - SLACK_MS, report, SLACK_MS);
+  }
+
+  #report(isLast = false): void {
+    if (this.#agent === undefined || this.#replacedMs === undefined) return;
+    const { places, clock, facts, series } = this.#deps;
+    this.#agent.send({
+      type: "report",
+      ...facts(),
+      replacedSeconds: Math.round((clock.nowMs() - this.#replacedMs) / 1_000),
+      connections: isLast ? 0 : places.connections,
+      held: this.#connections === "settled" ? places.read() : undefined,
+      series: this.#growth.take(series()),
+    });
+  }
+
+  #wait(ms: number): Promise<void> {
+    return new Promise((resolve) => this.#deps.timers.after(ms, resolve));
+  }
+}
+
+function unitOf(unit: Unit | string, known: ReadonlyMap<string, Unit>): Unit {
+  const whole = typeof unit === "string" ? known.get(unit) : unit;
+  if (whole === undefined) throw new Error("a version names a unit that was not sent");
+  return whole;
+}

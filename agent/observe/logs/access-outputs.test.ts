@@ -1,0 +1,304 @@
+// From a MeshConfig and Telemetry resources to lines, through the compiler and two real data planes.
+import { expect, test } from "bun:test";
+import { bytesOfLatin1 } from "../../../test/support/http/naive-http1.ts";
+import { answerEach, OK } from "../../../test/support/http/one-hop.ts";
+import { compileDocuments, DocumentMesh } from "../../../test/support/mesh/document-mesh.ts";
+import { serve } from "../../../test/support/mesh/external-service.ts";
+import {
+  sampling,
+  TracedMesh,
+  telemetryDocument,
+} from "../../../test/support/telemetry/traced-mesh.ts";
+import { readResources } from "../../api/read-yaml.ts";
+import { WATCH_LEASE_MS, type Watch } from "../../api/session/watches.ts";
+import { compileCallFilter } from "../../api/telemetry/call-filter.ts";
+import { LINE_BYTES_MAX } from "../../base/format/logged-call.ts";
+import { closedForm } from "../../policy/fail-closed/closed-form.ts";
+import { Vocabulary } from "../../policy/fail-closed/document-reader.ts";
+import { ANNOUNCED } from "../../policy/fail-closed/enforced-fields.ts";
+import { AccessOutputs } from "./access-outputs.ts";
+
+const meshConfig = (spec: object): string => `
+apiVersion: ironmesh.dev/v1
+kind: MeshConfig
+metadata: { name: mesh, namespace: istio-system }
+spec: ${JSON.stringify(spec)}
+`;
+const logging = (place: string, ...entries: object[]): string =>
+  telemetryDocument(place, `accessLogging: ${JSON.stringify(entries)}`);
+const to = (...names: string[]) => ({ providers: names.map((name) => ({ name })) });
+const STDOUT = { accessLogFile: "/dev/stdout" };
+
+/** The logs of the host that runs `server`. */
+function logged(documents: string) {
+  const mesh = new DocumentMesh(documents);
+  const app = { answer: OK };
+  serve(mesh, 8080, (end, nth) => answerEach(app.answer)(end, nth), "10.0.0.2");
+  const { accessLog } = mesh.server.plane.deps;
+  let written = "";
+  const outputs = new AccessOutputs({
+    ...{ accessLog, clock: mesh.clock, timers: mesh.clock },
+    write: (_, lines) => {
+      written += lines;
+    },
+  });
+  outputs.follow(compileDocuments(documents).server);
+  const ask = (target = "/", ...headers: string[]): string => {
+    written = "";
+    const head = [`GET ${target} HTTP/1.1`, "host: server", ...headers, "", ""].join("\r\n");
+    mesh.dial("server.default.mesh", 80).send(bytesOfLatin1(head));
+    mesh.clock.pass(100);
+    accessLog.flush();
+    expect(mesh.bugs).toEqual([]);
+    return written;
+  };
+  return { mesh, app, outputs, accessLog, ask };
+}
+
+test("accessLogFile writes Istio's default line, without tokens or a path that the caller made up", () => {
+  const { ask } = logged(meshConfig(STDOUT));
+  expect(ask("/a?access_token=s&b=1", "user-agent: curl 8", "x-envoy-original-path: /lie")).toMatch(
+    /^\[20[-\d]+T[:\d]+\.\d{3}Z\] "GET \/a\?access_token=-&b=1 HTTP\/1.1" 200 - via_upstream - "-" \d+ \d+ \d+ \d+ "-" "curl 8" "[-\da-f]{36}" "server" "10.0.0.2:8080" inbound\|8080\S+ - 10.0.0.2:8080 10.0.0.1:\d+ \S+ \S+\n$/,
+  );
+  expect(ask("/next")).toContain('"-" "-" "');
+});
+
+test("a caller cannot forge a line, a field or a priority, in text or in JSON", () => {
+  const evil = 'x-a: <3>" 200 \\ \t\x85\x9b %RESPONSE_CODE%';
+  const accessLogFormat = '%REQ(x-a)% "%REQ(x-a)%" %RESPONSE_CODE%';
+  const text = logged(meshConfig({ ...STDOUT, accessLogFormat }));
+  expect(text.ask("/", evil)).toMatch(/^\\u003c[!#-~]+ "[ !#-~]+%RESPONSE_CODE%" 200\n$/);
+  const json = logged(meshConfig({ ...STDOUT, accessLogEncoding: "JSON" }));
+  for (const { ask } of [text, json]) {
+    const long = "\x85".repeat(9_000);
+    const line = ask(`/${"p".repeat(9_000)}`, `x-a: ${long}`, `user-agent: ${long}`);
+    expect(line).toMatch(/^[ -~]+200[ -~]*\n$/);
+    expect(line.length).toBeLessThanOrEqual(LINE_BYTES_MAX + 1);
+    if (ask === json.ask)
+      expect(JSON.parse(line)).toMatchObject({
+        downstream_peer_identity: "spiffe://mesh/ns/default/sa/client",
+        ...{ direction: "inbound", workload: "default/server", service: "server.default.mesh" },
+      });
+  }
+});
+
+test("labels give typed JSON, with headers of the request and of the response", () => {
+  const labels = {
+    ...{ code: "%RESPONSE_CODE%", both: "%RESPONSE_CODE%/%REQ(x-no)%", absent: "%REQ(x-no)%" },
+    ...{ path: "%PATH(NQ)%", year: "%START_TIME(%Y)%", tries: "%UPSTREAM_REQUEST_ATTEMPT_COUNT%" },
+    headers: { in: "%REQ(X-No?X-In):3%", out: "%RESP(x-out)%", share: "100%%" },
+  };
+  const extensionProviders = [{ name: "json", envoyFileAccessLog: { logFormat: { labels } } }];
+  const { ask, app } = logged(
+    meshConfig({ extensionProviders, defaultProviders: { accessLogging: ["json"] } }),
+  );
+  app.answer = OK.replace("\r\n", '\r\nx-out: a"b\r\n');
+  expect(JSON.parse(ask("/p?q", "x-in: abcdef"))).toEqual({
+    ...{ code: 200, both: "200/-", absent: null, path: "/p", tries: 1 },
+    year: expect.stringMatching(/^20\d\d$/),
+    headers: { in: "abc", out: 'a"b', share: "100%" },
+  });
+});
+
+test("filters choose by status, duration and caller, and an absent attribute matches nothing", () => {
+  for (const [expression, expected] of [
+    ["response.code >= 500", "503"],
+    ["ironmesh.failed || request.url_path == '/health'", "200 503"],
+    ["request.duration > duration('1s')", ""],
+    ["request.duration < duration('1s') && !(response.code in [503, 504])", "200"],
+    ["source.principal == 'mesh/ns/default/sa/client' && connection.mtls", "200 503"],
+    ["source.namespace != 'default' || response.flags != 0", ""],
+    ["request.headers['x-a'] != 'b'", ""],
+    ["request.headers['x-a'] == 'b' || request.path.endsWith('?q')", "200"],
+    ["!('x-a' in request.headers) && !has(response.grpc_status)", "200 503"],
+  ]) {
+    const { ask, app } = logged(
+      meshConfig({ accessLogFormat: "%RESPONSE_CODE%" }) +
+        logging("default/all", { ...to("envoy"), filter: { expression } }),
+    );
+    const good = ask("/health?q");
+    app.answer = OK.replace("200", "503");
+    const codes = new Set((good + ask()).trim().split("\n"));
+    expect([expression, [...codes].join(" ")]).toEqual([expression, expected]);
+  }
+});
+
+test("a wrong filter is refused with its position", () => {
+  for (const [expression, reason] of [
+    ["response.code >= '500'", "character 18: expected int, not string"],
+    ["request.duration > 500", "such as duration('500ms')"],
+    ["response.cod > 1", "character 1: response.cod is not supported"],
+    ["request.path.matches('a')", "known methods are startsWith"],
+    ["request.headers['Authorization'] == 'a'", "holds credentials"],
+    ["response.code = 1", "character 15"],
+    ["response.code", "expected bool"],
+    ["request.path == 'a", "expected text in quotes"],
+    ["true &&", "its end"],
+    ["(".repeat(1_000), "nest at most"],
+  ] as const)
+    expect(compileCallFilter(expression)).toEqual({
+      ok: false,
+      error: expect.stringContaining(reason),
+    });
+});
+
+test("a resource can name no file outside of the log directory, and no unknown operator", () => {
+  const refusal = (spec: object) => readResources(meshConfig(spec), "x").problems[0]?.reason;
+  for (const path of [
+    ...[
+      "/var/lib/ironmesh/agent/changes.log",
+      "/var/log/ironmesh-agent/../x.log",
+      "../x.log",
+      "a/b.log",
+    ],
+    ...[
+      "/var/log/ironmesh-agent/a.log.1",
+      "/proc/self/fd/3",
+      "/var/log/ironmesh-agentx/a.log",
+      "a.log\n",
+    ],
+  ]) {
+    expect(refusal({ accessLogFile: path })).toContain("/var/log/ironmesh-agent/NAME.log");
+    const provider = { name: "a", envoyFileAccessLog: { path } };
+    expect(refusal({ extensionProviders: [provider] })).toContain("NAME.log");
+  }
+  const syslog = { address: "/run/systemd/notify" };
+  expect(refusal({ extensionProviders: [{ name: "a", syslog }] })).toContain("/dev/log");
+  for (const accessLogFormat of [
+    "%ENVIRONMENT(HOME)%",
+    "%REQ(cookie)%",
+    "50%",
+    "a\nb",
+    "%DURATION(x)%",
+  ])
+    expect([accessLogFormat, typeof refusal({ accessLogFormat })]).toEqual([
+      accessLogFormat,
+      "string",
+    ]);
+  expect(refusal({ accessLogEncoding: "JSON", accessLogFormat: "%DURATION%" })).toContain(
+    "JSON object",
+  );
+  expect(refusal({ accessLogFile: "/var/log/ironmesh-agent/a.log" })).toBeUndefined();
+});
+
+test("named providers replace inherited ones; an entry without providers changes those in use", () => {
+  const config = meshConfig({
+    accessLogFile: "mesh.log",
+    extensionProviders: [{ name: "sys", syslog: { facility: "local3" } }],
+  });
+  const logsOf = (documents: string) => {
+    const { server, problems } = compileDocuments(config + documents);
+    const { client: out = [], server: into = [] } =
+      server.workloads[0]?.telemetry?.accessLogs ?? {};
+    const words = (rules: typeof out) =>
+      rules.map((one) => `${one.to.is} ${one.filter ?? "all"}`).join();
+    return [words(out), words(into), ...problems.map(({ reason }) => reason)];
+  };
+  const root = logging("istio-system/mesh", to("sys", "envoy"));
+  const filter = { expression: "true" };
+  expect(logsOf("")).toEqual(["file all", "file all"]);
+  expect(logsOf(logging("default/a", { match: { mode: "SERVER" }, filter }))).toEqual([
+    "file all",
+    "file true",
+  ]);
+  expect(
+    logsOf(root + logging("default/a", { match: { mode: "CLIENT" }, disabled: true })),
+  ).toEqual(["", "syslog all,stdout all"]);
+  expect(logsOf(root + logging("default/a", { ...to("sys"), filter }))).toEqual([
+    "syslog true",
+    "syslog true",
+  ]);
+  expect(logsOf(root + logging("other/a", { disabled: true }))[1]).toBe("syslog all,stdout all");
+  expect(logsOf(logging("default/a", to("nope")))[2]).toContain("is in no `extensionProviders`");
+});
+
+test("an older agent ignores the log's fields, and refuses no traffic for them", () => {
+  const [document] = readResources(
+    meshConfig({ ...STDOUT, accessLogEncoding: "JSON" }),
+    "x",
+  ).resources;
+  const older = new Vocabulary(ANNOUNCED.filter((word) => word !== "fields@telemetry"));
+  expect(document && closedForm(document, older).document).toMatchObject({
+    kind: "MeshConfig",
+    spec: {},
+  });
+});
+
+const WATCH: Watch = {
+  ...{ id: "a", kind: "tap", filter: "true", rate: 1, tail: 0, charsMax: 9_999 },
+  ...{ workloads: ["default/server"], direction: "inbound" },
+};
+
+test("a tap needs no log, leaves out the query, keeps to its rate, and ends with its lease", () => {
+  const { mesh, outputs, accessLog, ask } = logged("");
+  expect([accessLog.isOn, outputs.read(WATCH).isLogged]).toEqual([false, false]);
+  for (let i = 0; i < 5; i++) expect(ask("/a?secret")).toBe("");
+  const { lines, skipped } = outputs.read(WATCH);
+  expect([lines.length, skipped]).toEqual([2, 3]);
+  expect(JSON.parse(lines[0] ?? "")).toMatchObject({
+    ...{ method: "GET", path: "/a", response_code: 200 },
+    downstream_peer_identity: "spiffe://mesh/ns/default/sa/client",
+    upstream_peer_identity: "spiffe://mesh/ns/default/sa/server",
+  });
+  mesh.clock.pass(WATCH_LEASE_MS);
+  expect(accessLog.isOn).toBe(false);
+});
+
+test("a watch of logs gets only the calls that a log wrote, also earlier ones", () => {
+  const filter = { expression: "request.path != '/quiet'" };
+  const { outputs, ask } = logged(logging("default/a", { ...to("envoy"), filter }));
+  const watch: Watch = { ...WATCH, kind: "logs", tail: 5, filter: "request.path != '/other'" };
+  const paths = (lines: readonly string[]) => lines.map((line) => JSON.parse(line).path);
+  for (const path of ["/before", "/quiet", "/other"]) ask(path);
+  expect(paths(outputs.read(watch).earlier)).toEqual(["/before"]);
+  for (const path of ["/after", "/quiet", "/other"]) ask(path);
+  expect(paths(outputs.read(watch).lines)).toEqual(["/after"]);
+});
+
+test("the debug log names the endpoint and the reason of a failed attempt, and no query", () => {
+  const mesh = new DocumentMesh("");
+  const lines: string[] = [];
+  const debug = (message: string, fields: object) => lines.push(message + JSON.stringify(fields));
+  Object.assign(mesh.server.plane.deps.log, { isDebug: true, debug });
+  const head = "GET /?secret HTTP/1.1\r\nhost: server\r\n\r\n";
+  mesh.dial("server.default.mesh", 80).send(bytesOfLatin1(head));
+  mesh.clock.pass(1_000);
+  expect(lines[0]).toMatch(/^inbound connection accepted.*sa\/client/);
+  expect(lines.join("\n")).toMatch(/^attempt failed.*10.0.0.2:8080.*ECONNREFUSED/m);
+  expect(lines.join()).not.toContain("secret");
+});
+
+test("the record of a sampled request has the id of its trace", () => {
+  const mesh = new TracedMesh(sampling(100));
+  mesh.client.plane.deps.accessLog.mode = "on";
+  mesh.ask();
+  const ids = mesh.client.records().map((record) => record["trace_id"]);
+  expect(ids).toEqual([mesh.take().client?.traceId ?? "no span"]);
+});
+
+test("the log of errors has the trace id of a failed request too", () => {
+  const mesh = new TracedMesh(sampling(100));
+  mesh.client.plane.deps.accessLog.mode = "errors";
+  mesh.ask();
+  mesh.appAnswers = OK.replace("200", "500");
+  mesh.ask();
+  const ids = mesh.client.records().map((record) => record["trace_id"]);
+  expect(ids).toEqual([mesh.take().client?.traceId ?? "no span"]);
+});
+
+test("the log of errors names a request by its normalised line, with or without a Host", () => {
+  const { mesh, app } = logged(meshConfig({}));
+  mesh.client.plane.deps.accessLog.mode = "errors";
+  app.answer = OK.replace("200", "404");
+  for (const head of [
+    "\r\nDELETE http://server/a/../%62?c HTTP/1.1\r\nx: y\r\nhost: server",
+    "GET /old HTTP/1.0",
+  ]) {
+    mesh.dial("server.default.mesh", 80).send(bytesOfLatin1(`${head}\r\n\r\n`));
+    mesh.clock.pass(100);
+  }
+  expect(mesh.client.records()).toMatchObject([
+    { method: "DELETE", path: "/b?c", authority: "server" },
+    { method: "GET", path: "/old", authority: "" },
+  ]);
+});

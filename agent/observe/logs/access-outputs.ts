@@ -1,0 +1,159 @@
+// A data thread's part of the access logs that resources ask for: it filters and formats each call for each output, and feeds the watches.
+
+import type { Watch } from "../../api/session/watches.ts";
+import { compileFormat, type RenderLine } from "../../api/telemetry/access-format.ts";
+import { type CallFilter, compileCallFilter } from "../../api/telemetry/call-filter.ts";
+import type { Clock, Timers } from "../../base/clock.ts";
+import {
+  callLine,
+  directionOf,
+  type LoggedCall,
+  ownWorkloadOf,
+} from "../../base/format/logged-call.ts";
+import type { Result } from "../../base/result.ts";
+import { taskWorkloadOf } from "../../base/task-mark.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
+import type { AccessRule, LogCollector, LogDestination } from "../../policy/telemetry.ts";
+import { ACCESS_LOG_DEFAULTS, type AccessLog, type CallListener, LineBatch } from "./access-log.ts";
+import { CallWatches, type ThreadCalls } from "./taps.ts";
+
+export interface AccessOutputsDeps {
+  readonly accessLog: AccessLog;
+  readonly clock: Clock;
+  readonly timers: Timers;
+  write(to: LogDestination, lines: string, dropped: number): void;
+}
+
+/** `line`: the call's default JSON. */
+type Write = (call: LoggedCall, line: string) => void;
+
+/** The workload under whose identity an export is made. No port: the host. */
+interface Owner {
+  readonly outboundPort: number | undefined;
+  readonly identity: string;
+}
+
+/** See proxy/telemetry/log-records.ts. `attributes` renders a JSON object. */
+export type OpenLogExport = (
+  to: LogCollector,
+  render: { readonly body: RenderLine; readonly attributes: RenderLine | undefined },
+  owner: Owner,
+) => Write;
+
+interface Rule {
+  readonly write: Write;
+  readonly filter: CallFilter | undefined;
+}
+
+const NO_RULES: readonly Rule[] = [];
+
+export class AccessOutputs implements CallListener {
+  readonly #deps: AccessOutputsDeps;
+  readonly #watches: CallWatches;
+  /** By the JSON of their destination. */
+  #batches = new Map<string, LineBatch>();
+  /** By ownWorkloadOf(). */
+  #rules = new Map<string, { readonly inbound: Rule[]; readonly outbound: Rule[] }>();
+  #followed = "";
+  /** Some batch has lines. */
+  #hasLines = false;
+
+  constructor(deps: AccessOutputsDeps) {
+    this.#deps = deps;
+    this.#watches = new CallWatches(deps);
+    deps.accessLog.listener = this;
+  }
+
+  get isActive(): boolean {
+    return this.#rules.size > 0 || this.#watches.hasTaps;
+  }
+
+  /** `openExport`: needed if some rule names a collector. The compiler has checked all formats and filters. */
+  follow({ host, workloads }: Snapshot, openExport?: OpenLogExport): void {
+    const owners = [
+      {
+        name: "unknown/unknown",
+        outboundPort: undefined,
+        identity: host.identity,
+        logs: host.telemetry?.accessLogs,
+      },
+      ...workloads.map(({ namespace, name, labels, outboundPort, identity, telemetry }) => ({
+        name: `${namespace}/${taskWorkloadOf(name, labels) ?? name}`,
+        ...{ outboundPort, identity, logs: telemetry?.accessLogs },
+      })),
+    ];
+    const text = JSON.stringify(owners);
+    if (text === this.#followed) return;
+    this.#followed = text;
+    this.flush();
+    this.#batches = new Map();
+    this.#rules = new Map();
+    for (const { name, logs, ...owner } of owners) {
+      if (logs === undefined) continue;
+      const compile = ({ to, format, filter }: AccessRule): Rule => {
+        const render = (part: typeof format) =>
+          checked(compileFormat({ ...format, ...part }, host.name));
+        const attributes = format.labels && render({ text: undefined });
+        const write =
+          to.is === "otlp"
+            ? openExport?.(to, { body: render({}), attributes }, owner)
+            : this.#open(to, render({}));
+        return {
+          write: write as Write,
+          filter: filter ? checked(compileCallFilter(filter)) : undefined,
+        };
+      };
+      this.#rules.set(name, {
+        inbound: logs.server.map(compile),
+        outbound: logs.client.map(compile),
+      });
+    }
+    this.#deps.accessLog.readsLocalEnds = text.includes("%UPSTREAM_LOCAL_");
+    const readers = text.replace(/%RESP\(x-envoy-upstream-service-time\)/gi, "");
+    this.#deps.accessLog.readsResponses = /%RESP(?:ONSE_HEADER)?\(|response\s*\.\s*headers/.test(
+      readers,
+    );
+  }
+
+  #open(to: LogDestination, render: RenderLine): Write {
+    const key = JSON.stringify(to);
+    const batch =
+      this.#batches.get(key) ??
+      new LineBatch(ACCESS_LOG_DEFAULTS.batchCharsMax, {
+        write: (lines, dropped) => this.#deps.write(to, lines, dropped),
+      });
+    this.#batches.set(key, batch);
+    return (call, line) => batch.addLine(render(call, line));
+  }
+
+  ended(call: LoggedCall, written: string | undefined): void {
+    let line = written;
+    const rules = this.#rules.get(ownWorkloadOf(call))?.[directionOf(call)] ?? NO_RULES;
+    for (const { filter, write } of rules) {
+      if (filter !== undefined && !filter(call)) continue;
+      line ??= callLine(call);
+      this.#hasLines = true;
+      write(call, line);
+    }
+    this.#watches.ended(call, line);
+  }
+
+  flush(): void {
+    if (!this.#hasLines) return;
+    this.#hasLines = false;
+    for (const batch of this.#batches.values()) batch.flush();
+  }
+
+  read(watch: Watch): ThreadCalls {
+    const names = watch.workloads.length > 0 ? watch.workloads : [...this.#rules.keys()];
+    const isLogged =
+      this.#deps.accessLog.mode !== "off" ||
+      names.some((name) => this.#rules.get(name)?.[watch.direction].length);
+    return { ...this.#watches.read(watch, checked(compileCallFilter(watch.filter))), isLogged };
+  }
+}
+
+function checked<T>(compiled: Result<T, string>): T {
+  if (!compiled.ok) throw new Error(`a format or filter was not checked: it ${compiled.error}`);
+  return compiled.value;
+}

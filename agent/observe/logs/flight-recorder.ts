@@ -1,0 +1,137 @@
+// A data thread's part of the flight recorder (record 93): the last failed and the last refused calls of each edge.
+// Successful calls never reach it, and it has no timer.
+import type { DecisionRecord } from "../../api/session/decisions.ts";
+import { GRPC_AS_HTTP, REFUSALS } from "../../api/session/edges.ts";
+import {
+  edgeKeyOf,
+  type FailedCall,
+  RECORDED_CHARS_MAX,
+  RECORDED_PATH_CHARS_MAX,
+  type Recall,
+  withoutParameters,
+} from "../../api/session/recordings.ts";
+import type { Clock } from "../../base/clock.ts";
+import { cut, LINE_BYTES_MAX, type LoggedCall } from "../../base/format/logged-call.ts";
+import { interleave } from "../../base/interleave.ts";
+import type { DecisionBook } from "./denial-log.ts";
+
+/** An edge has a ring for failures and one for refusals. One more ring replaces the one that was quiet for longest. */
+export const RINGS_MAX = 128;
+export const CALLS_PER_RING = 16;
+/** A full ring takes one call in this time, so a flood of failures costs little. */
+export const SAMPLE_EVERY_MS = 20;
+
+/** The client left, or a delay was injected. */
+const HARMLESS_FLAGS = ["DC", "DI"];
+
+interface Kept {
+  /** Monotonic. */
+  readonly atMs: number;
+  /** JSON is a flat copy. A slice of the request's text would keep all of that text in memory. */
+  readonly json: string;
+}
+
+type Stored = Omit<FailedCall, "agoMs" | "decision"> & { readonly decisionId?: string | undefined };
+type Decisions = Pick<DecisionBook, "find" | "recent">;
+
+export class FlightRecorder {
+  readonly #clock: Pick<Clock, "nowMs">;
+  readonly #rings = new Map<string, Kept[]>();
+  readonly #keys = new WeakMap<LoggedCall["traffic"], readonly [string, string]>();
+  #count = 0;
+
+  constructor(clock: Pick<Clock, "nowMs">) {
+    this.#clock = clock;
+  }
+
+  /** For a call whose `isFailed` holds. An app's ordinary 4xx is left out, because it turns no edge red. */
+  keep(call: LoggedCall): void {
+    const { flags, grpcStatus = "" } = call;
+    const status = GRPC_AS_HTTP[grpcStatus] ?? call.status ?? 0;
+    const isRefused = REFUSALS.includes(status);
+    // Without a flag and a status, it is a refused connection.
+    const isHarmless = flags === "-" ? status > 0 : HARMLESS_FLAGS.includes(flags);
+    if (isHarmless && status < 500 && !isRefused) return;
+    const key = this.#keysOf(call.traffic)[isRefused ? 1 : 0];
+    const ring = this.#rings.get(key) ?? [];
+    const atMs = this.#clock.nowMs();
+    if (atMs - (ring[CALLS_PER_RING - 1]?.atMs ?? -SAMPLE_EVERY_MS) < SAMPLE_EVERY_MS) return;
+    const json = JSON.stringify(storedOf(call, ++this.#count));
+    if (ring.push({ atMs, json }) > CALLS_PER_RING) ring.shift();
+    this.#rings.delete(key);
+    this.#rings.set(key, ring);
+    const [quietest = ""] = this.#rings.keys();
+    if (this.#rings.size > RINGS_MAX) this.#rings.delete(quietest);
+  }
+
+  /** The lines of the answer, the most important first. Each has at most LINE_BYTES_MAX characters. */
+  recall({ kind, edge, withinMs, linesMax }: Recall, decisions: Decisions): string[] {
+    if (kind === "refusals")
+      return decisions
+        .recent(withinMs)
+        .slice(0, linesMax)
+        .flatMap((one) => fitted(one, same));
+    const nowMs = this.#clock.nowMs();
+    const rings = ringKeys(edge).map((key) => this.#rings.get(key)?.toReversed() ?? []);
+    return interleave(rings)
+      .filter(({ atMs }) => nowMs - atMs <= withinMs)
+      .flatMap(({ atMs, json }) => {
+        const { decisionId, ...stored } = JSON.parse(json) as Stored;
+        const call = { ...stored, agoMs: Math.round(nowMs - atMs) };
+        const record = decisionId === undefined ? undefined : decisions.find(decisionId)?.record;
+        const [whole] = record ? fitted(record, (decision) => ({ ...call, decision })) : [];
+        return [whole ?? JSON.stringify(call)].filter(isShort);
+      });
+  }
+
+  #keysOf(traffic: LoggedCall["traffic"]): readonly [string, string] {
+    const known = this.#keys.get(traffic);
+    if (known !== undefined) return known;
+    const { reporter, source, destination, service } = traffic;
+    const own = reporter === "source" ? source : destination;
+    const keys = ringKeys(edgeKeyOf(reporter, own, source.principal, service.host));
+    this.#keys.set(traffic, keys);
+    return keys;
+  }
+}
+
+const ringKeys = (edge: string) => [`failed ${edge}`, `refused ${edge}`] as const;
+const isShort = (line: string): boolean => line.length <= LINE_BYTES_MAX;
+const same = (record: DecisionRecord): object => record;
+
+/** One line, if need be without the values of headers. None: it is still too long. */
+function fitted(kept: DecisionRecord, wrap: (record: DecisionRecord) => object): string[] {
+  const record = withoutParameters(kept);
+  const whole = JSON.stringify(wrap(record));
+  const { request } = record;
+  if (isShort(whole) || request === undefined) return [whole].filter(isShort);
+  const notKept = [...request.notKept, ...request.headers.map(([name]) => name)];
+  const less = { ...record, request: { ...request, headers: [], notKept } };
+  return [JSON.stringify(wrap(less))].filter(isShort);
+}
+
+const shortened = (text: string | undefined, charsMax: number): string | undefined =>
+  text ? cut(text, charsMax - "...".length) : undefined;
+
+function storedOf({ record, status = 0, flags, attempts }: LoggedCall, count: number): Stored {
+  const text = (field: string): string | undefined =>
+    shortened(record[field]?.toString(), RECORDED_CHARS_MAX);
+  const { protocol, path } = record;
+  return {
+    id: `${record["start_time"]} ${count}`,
+    protocol: protocol === "TCP" ? "tcp" : protocol === "UDP" ? "udp" : "http",
+    method: text("method"),
+    // Parameters after `;` may hold a session id.
+    path: shortened(path?.toString().split(/[?#;]/, 1)[0], RECORDED_PATH_CHARS_MAX),
+    ...{ status, flags, attempts },
+    grpcStatus: text("grpc_status"),
+    details: text("response_code_details") ?? text("connection_termination_details"),
+    transportFailure: text("upstream_transport_failure_reason"),
+    durationMs: Math.max(0, Number(record["duration"])),
+    route: text("route_name"),
+    endpoint: text("upstream_host"),
+    requestId: text("request_id"),
+    traceId: text("trace_id"),
+    decisionId: text("decision_id"),
+  };
+}

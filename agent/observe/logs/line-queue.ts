@@ -1,0 +1,111 @@
+// Lines on their way to one destination. The queue has a bound and one write under way, so a slow destination costs lines and nothing else.
+import type { Timer, Timers } from "../../base/clock.ts";
+import type { LineWriter } from "../../base/log.ts";
+
+export interface LineQueueConfig {
+  /** More are dropped. */
+  readonly charsMax: number;
+  /** The pause after a write that had to wait. Lines gather meanwhile. */
+  readonly gatherMs: number;
+}
+
+export interface LineQueueDeps {
+  readonly writer: LineWriter;
+  readonly timers: Timers;
+  onDropped(lines: number): void;
+  /** Called once for a series of failures. */
+  onFailing(reason: string): void;
+  /** `lost`: lines since `onFailing`. */
+  onRecovered(lost: number): void;
+}
+
+const RETRY_MS = 1_000;
+
+export class LineQueue {
+  readonly #config: LineQueueConfig;
+  readonly #deps: LineQueueDeps;
+  #pending = "";
+  #writing: Promise<void> | undefined;
+  #pause: Timer | undefined;
+  #lost = 0;
+  /** Why lines do not arrive. Undefined: they do. */
+  failure: string | undefined;
+
+  constructor(config: LineQueueConfig, deps: LineQueueDeps) {
+    this.#config = config;
+    this.#deps = deps;
+  }
+
+  add(lines: string): void {
+    if (this.#pending.length + lines.length > this.#config.charsMax) {
+      this.#fail(lines, this.failure ?? "the destination does not keep up");
+      return;
+    }
+    this.#pending += lines;
+    if (this.#writing === undefined && this.#pause === undefined) this.#write();
+  }
+
+  /** Tries once to write what waits. It may never resolve: the caller needs a deadline. */
+  async flush(): Promise<void> {
+    await this.#writing;
+    if (this.#writing === undefined) this.#write();
+    await this.#writing;
+  }
+
+  /** Drops what waits. */
+  close(): void {
+    this.#pause?.cancel();
+    this.#deps.onDropped(countLines(this.#pending));
+    this.#pending = "";
+    this.#deps.writer.close?.();
+  }
+
+  #write(): void {
+    this.#pause?.cancel();
+    this.#pause = undefined;
+    if (this.#pending === "") return;
+    const opening = this.#deps.writer.open?.();
+    // Lines stay in the queue while the destination cannot be opened.
+    const written =
+      opening === undefined
+        ? this.#send()
+        : opening.then(
+            () => this.#send(),
+            (cause: unknown) => this.#fail("", cause),
+          );
+    this.#writing = written?.then(() => {
+      this.#writing = undefined;
+      const pauseMs = this.failure === undefined ? this.#config.gatherMs : RETRY_MS;
+      this.#pause = this.#deps.timers.after(pauseMs, () => this.#write());
+    });
+  }
+
+  /** Undefined: the lines are written already, as a log line before an exit must be. */
+  #send(): Promise<void> | undefined {
+    const [lines, lost] = [this.#pending, this.#lost];
+    this.#pending = "";
+    const written = (): void => {
+      if (this.failure === undefined || this.#lost > lost) return;
+      this.failure = undefined;
+      this.#lost = 0;
+      this.#deps.onRecovered(lost);
+    };
+    const writing = this.#deps.writer.write(lines);
+    if (writing === undefined) written();
+    return writing?.then(written, (cause: unknown) => this.#fail(lines, cause));
+  }
+
+  #fail(lines: string, cause: unknown): void {
+    const [isNews, count] = [this.failure === undefined, countLines(lines)];
+    this.failure = cause instanceof Error ? cause.message : String(cause);
+    this.#lost += count;
+    this.#deps.onDropped(count);
+    if (isNews) this.#deps.onFailing(this.failure);
+  }
+}
+
+function countLines(lines: string): number {
+  let count = 0;
+  for (let at = lines.indexOf("\n"); at >= 0; at = lines.indexOf("\n", at + 1)) count++;
+  return count;
+}

@@ -1,0 +1,87 @@
+// Counts and logs what policies say that decide nothing: those of action AUDIT, and those in dry run. A person asked for each of these
+// lines, so they are written in every mode of the access log.
+import type { Clock } from "../../base/clock.ts";
+import type { AccessRecord } from "../../base/format/logged-call.ts";
+import type { Authorization } from "../../policy/authorization-rules.ts";
+import { auditsOf, dryRunVerdict, isAllowed, isWatched } from "../../policy/authz/authorize.ts";
+import type { Asked } from "../../policy/authz/clauses.ts";
+import type { RequestView } from "../../policy/request-view.ts";
+import type { LocalWorkload } from "../../policy/snapshot.ts";
+import type { SeriesTable } from "../metrics/series.ts";
+import type { AccessLog } from "./access-log.ts";
+
+/** Of the names of several policies. */
+const POLICY_CHARS_MAX = 256;
+
+interface PolicyLogDeps {
+  readonly metrics: SeriesTable;
+  readonly accessLog: AccessLog;
+  readonly clock: Clock;
+}
+
+const texts = new WeakMap<Authorization, string>();
+
+/** The policies that decide nothing, to be compared; "": there are none. */
+export function watchedIn(authorization: Authorization): string {
+  if (!isWatched(authorization)) return "";
+  const { audit, dryRun } = authorization;
+  const text = texts.get(authorization) ?? JSON.stringify([audit, dryRun]);
+  texts.set(authorization, text);
+  return text;
+}
+
+export class PolicyLog {
+  readonly #deps: PolicyLogDeps;
+  /** What was told of each tunnel. */
+  readonly #told = new WeakMap<RequestView, string>();
+
+  constructor(deps: PolicyLogDeps) {
+    this.#deps = deps;
+  }
+
+  /** Of a request that became a tunnel: told anew when those policies have changed. */
+  noteTunnel(workload: LocalWorkload, asked: Asked & { readonly request: RequestView }): void {
+    const [before, now] = [this.#told.get(asked.request), watchedIn(workload.authorization)];
+    this.#told.set(asked.request, now);
+    if (before !== undefined && before !== now) this.note(workload, asked);
+  }
+
+  /** Only for workloads that have such policies. An open connection is asked about again whenever these change. */
+  note({ name, namespace, authorization }: LocalWorkload, asked: Asked): void {
+    const { metrics } = this.#deps;
+    const workload = `${namespace}/${name}`;
+    for (const policy of auditsOf(authorization, asked)) {
+      metrics.counter("ironmesh_audited_total", { workload, policy }).add();
+      const allowed = String(isAllowed(authorization, asked));
+      this.#write({ audited_by: policy, allowed }, workload, asked);
+    }
+    const verdict = dryRunVerdict(authorization, asked);
+    if (verdict === undefined) return;
+    const policy = (verdict.policy ?? "").slice(0, POLICY_CHARS_MAX);
+    const would = verdict.allowed ? "allow" : "deny";
+    metrics.counter("ironmesh_dry_run_total", { workload, policy, would }).add();
+    this.#write({ dry_run_would: would, policy }, workload, asked);
+  }
+
+  /** In the words of the access log, so that both can be searched alike. */
+  #write(
+    said: AccessRecord,
+    workload: string,
+    { caller, destination, request, serverName }: Asked,
+  ): void {
+    const { accessLog, clock } = this.#deps;
+    accessLog.add({
+      start_time: new Date(clock.wallMs()).toISOString(),
+      ...said,
+      workload,
+      port: destination.port,
+      method: request?.method,
+      path: request?.path,
+      authority: request?.authority,
+      request_id: request?.header("x-request-id"),
+      downstream_remote_address: caller.address,
+      downstream_peer_identity: caller.identity,
+      requested_server_name: serverName,
+    });
+  }
+}

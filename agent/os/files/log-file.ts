@@ -1,0 +1,77 @@
+// A log file with rotation by size. Each batch opens the file anew, so logrotate, a deletion and an old process of the agent need no signal.
+import { constants } from "node:fs";
+import { type FileHandle, open, rename } from "node:fs/promises";
+import type { LineWriter } from "../../base/log.ts";
+
+export interface LogFileConfig {
+  readonly path: string;
+  /** A file is rotated before it would grow beyond this. 0: never. */
+  readonly maxBytes: number;
+  /** Rotated files that are kept, from PATH.1 (the newest) on. */
+  readonly maxFiles: number;
+}
+
+const { O_WRONLY, O_APPEND, O_CREAT, O_NOFOLLOW, O_NONBLOCK } = constants;
+/** The agent's group may read, as a log shipper must. */
+const MODE = 0o640;
+const LINE_FEED = 10;
+
+/** All files take turns. A frozen disk then blocks one thread of the runtime's pool, which keys and snapshots need too. */
+let turn: Promise<unknown> = Promise.resolve();
+
+export function logFile(config: LogFileConfig): LineWriter {
+  return {
+    write(lines) {
+      const written = turn.then(() => append(config, Buffer.from(lines)));
+      turn = Promise.allSettled([written]);
+      return written;
+    },
+  };
+}
+
+async function append(config: LogFileConfig, bytes: Buffer): Promise<void> {
+  for (let rest = bytes; ; await rotate(config)) {
+    // O_NONBLOCK: opening a FIFO would wait for a reader.
+    const flags = O_WRONLY | O_APPEND | O_CREAT | O_NOFOLLOW | O_NONBLOCK;
+    const file = await open(config.path, flags, MODE);
+    try {
+      rest = rest.subarray(await fill(file, config, rest));
+    } finally {
+      await file.close();
+    }
+    if (rest.length === 0) return;
+  }
+}
+
+/** Appends as many whole lines as fit, and returns their bytes. */
+async function fill(
+  file: FileHandle,
+  { path, maxBytes }: LogFileConfig,
+  bytes: Buffer,
+): Promise<number> {
+  const stats = await file.stat();
+  const { size } = stats;
+  if (!stats.isFile() || stats.nlink > 1)
+    throw new Error(`${path} is a link, or no regular file: remove it`);
+  if (size === 0 && stats.uid === process.getuid?.()) await file.chmod(MODE); // the unit's umask is 0077
+  const room = maxBytes === 0 ? bytes.length : Math.max(0, maxBytes - size);
+  const fitting = bytes.subarray(0, room).lastIndexOf(LINE_FEED) + 1;
+  const length = fitting === 0 && size === 0 ? bytes.length : fitting;
+  try {
+    await file.appendFile(bytes.subarray(0, length));
+  } catch (cause) {
+    // A full disk leaves half a line, and the next line would join it.
+    if ((await file.stat()).size > size) await file.truncate(size);
+    throw cause;
+  }
+  return length;
+}
+
+async function rotate({ path, maxFiles }: LogFileConfig): Promise<void> {
+  for (let number = maxFiles; number > 0; number--)
+    await rename(number === 1 ? path : `${path}.${number - 1}`, `${path}.${number}`).catch(
+      (cause: NodeJS.ErrnoException) => {
+        if (cause.code !== "ENOENT") throw cause;
+      },
+    );
+}

@@ -1,0 +1,51 @@
+// Standard output and error without blocking. The runtime's own streams wait for a full pipe or a stalled journald, and the watchdog would end the agent.
+// O_NONBLOCK would change the descriptor for other processes too. So each write follows a poll(2), and is small enough for the room that POLLOUT promises.
+import { writeSync } from "node:fs";
+import type { LineWriter } from "../../base/log.ts";
+import { mapArena, openLibrary } from "../sys/ffi.ts";
+
+/** A pipe takes this much in one piece, so lines of an old and a new process do not mix. */
+const PIPE_BUF = 4_096;
+const POLLOUT = 4;
+const LINE_FEED = 10;
+/** The pause doubles while the reader takes nothing. */
+const PAUSE_MS_MAX = 256;
+
+let canWrite: ((fd: number) => boolean) | undefined;
+
+function openPoll(): (fd: number) => boolean {
+  const { poll } = openLibrary("libc.so.6", { poll: "i32 at word i32" });
+  const { base, words } = mapArena(4_096);
+  return (fd) => {
+    words.set([fd, POLLOUT]);
+    return poll(base, 1, 0) > 0; // also after an error, which the write then reports
+  };
+}
+
+export function standardStream(fd: 1 | 2): LineWriter {
+  const write = (bytes: Buffer, pauseMs: number): Promise<void> | undefined => {
+    const rest = writeSome(fd, bytes);
+    if (rest instanceof Error) return Promise.reject(rest);
+    if (rest.length === 0) return undefined;
+    const nextMs = rest.length < bytes.length ? 1 : Math.min(2 * pauseMs, PAUSE_MS_MAX);
+    return new Promise((resolve) => setTimeout(() => resolve(write(rest, nextMs)), nextMs));
+  };
+  return { write: (lines) => write(Buffer.from(lines), 1) };
+}
+
+/** Returns the bytes that found no room. */
+function writeSome(fd: number, bytes: Buffer): Buffer | Error {
+  canWrite ??= openPoll();
+  let rest = bytes;
+  try {
+    while (rest.length > 0 && canWrite(fd)) {
+      const piece = rest.subarray(0, PIPE_BUF);
+      rest = rest.subarray(
+        writeSync(fd, piece, 0, piece.lastIndexOf(LINE_FEED) + 1 || piece.length),
+      );
+    }
+  } catch (cause) {
+    if ((cause as NodeJS.ErrnoException).code !== "EAGAIN") return cause as Error;
+  }
+  return rest;
+}

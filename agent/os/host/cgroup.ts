@@ -1,0 +1,56 @@
+// Finds out how a redirect rule can match the processes of a cgroup. With cgroups v2 the rule names the path. With cgroups v1 netfilter
+// sees only the class id of the net_cls controller, which Mesos' `cgroups/net_cls` isolator gives each container (cgroups(7)).
+import { readFileSync, statSync } from "node:fs";
+import { dirname, join } from "node:path";
+import type { Owner } from "../../redirect/plan/input.ts";
+
+export interface CgroupMounts {
+  readonly unified: string | undefined;
+  readonly netCls: string | undefined;
+  readonly freezer?: string | undefined;
+}
+
+/** `path`: below the root of the hierarchy. Undefined: the cgroup does not exist, or no rule can match it. */
+export function readCgroup(
+  path: string,
+  { unified, netCls }: CgroupMounts = cgroupMounts(),
+): Owner | undefined {
+  const inode = unified === undefined ? undefined : inodeOf(join(unified, path));
+  if (inode !== undefined) return { is: "cgroup", path, inode };
+  if (netCls === undefined) return undefined;
+  const classId = classIdOf(join(netCls, path));
+  // A new cgroup inherits its parent's class id, and then shares it with its siblings.
+  const isOwn = classId !== 0 && classId !== classIdOf(join(netCls, dirname(path)));
+  return isOwn ? { is: "class", classId } : undefined;
+}
+
+/** Source: proc_pid_mountinfo(5). */
+export function cgroupMounts(): CgroupMounts {
+  const mounts = readFileSync("/proc/self/mountinfo", "utf8");
+  const ofVersion1 = (controller: string): string | undefined =>
+    new RegExp(`^\\S+ \\S+ \\S+ / (\\S+) .* - cgroup \\S+ \\S*\\b${controller}\\b`, "m").exec(
+      mounts,
+    )?.[1];
+  return {
+    unified: /^\S+ \S+ \S+ \/ (\S+) .* - cgroup2 /m.exec(mounts)?.[1],
+    netCls: ofVersion1("net_cls"),
+    freezer: ofVersion1("freezer"),
+  };
+}
+
+function inodeOf(directory: string): number | undefined {
+  try {
+    const found = statSync(directory);
+    return found.isDirectory() ? found.ino : undefined;
+  } catch {
+    return undefined; // it does not exist, or a parent is closed to the agent
+  }
+}
+
+function classIdOf(directory: string): number {
+  try {
+    return Number(readFileSync(join(directory, "net_cls.classid"), "utf8"));
+  } catch {
+    return 0; // the cgroup does not exist
+  }
+}

@@ -1,0 +1,60 @@
+// The cgroups of named containers that have no address of their own, as `meshctl containers` reported them. Each path contains its
+// container's id, so it stays true while the cgroup exists. The file lets the next agent and `meshctl redirect` plan the same rules.
+import { existsSync, readFileSync, renameSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { isCgroupPath } from "../../base/net/cgroup-path.ts";
+import { type CgroupMounts, cgroupMounts } from "./cgroup.ts";
+
+export class ContainerCgroups {
+  readonly #file: string;
+  #mounts: CgroupMounts | undefined;
+  /** By the container's name. */
+  #paths: ReadonlyMap<string, string> | undefined;
+
+  constructor(stateDir: string, mounts?: CgroupMounts) {
+    this.#file = join(stateDir, "container-cgroups.json");
+    this.#mounts = mounts;
+  }
+
+  /** Undefined: the container has an address, or does not run. */
+  of(container: string): string | undefined {
+    const path = this.#known.get(container);
+    return path !== undefined && this.#exists(path) ? path : undefined;
+  }
+
+  /** A container that is missing from `reported` keeps its entry, because a runtime that restarts reports nothing for a while. */
+  update(reported: readonly (readonly [name: string, path: string])[]): void {
+    const taken = new Set(reported.map(([, path]) => path));
+    const kept = [...this.#known].filter(([, path]) => !taken.has(path) && this.#exists(path));
+    const before = textOf(this.#known);
+    this.#paths = new Map([...kept, ...reported].filter(([, path]) => isCgroupPath(path)));
+    const text = textOf(this.#paths);
+    if (text === before) return;
+    try {
+      writeFileSync(`${this.#file}.${process.pid}`, text);
+      renameSync(`${this.#file}.${process.pid}`, this.#file);
+    } catch {
+      // The disk is full. This agent has the entries in memory, and the next one asks the runtimes.
+    }
+  }
+
+  get #known(): ReadonlyMap<string, string> {
+    try {
+      this.#paths ??= new Map(
+        Object.entries(JSON.parse(readFileSync(this.#file, "utf8")) as Record<string, string>),
+      );
+    } catch {
+      this.#paths = new Map(); // no container was reported yet
+    }
+    return this.#paths;
+  }
+
+  #exists(path: string): boolean {
+    this.#mounts ??= cgroupMounts();
+    const { unified, freezer } = this.#mounts;
+    return [unified, freezer].some((root) => root !== undefined && existsSync(`${root}/${path}`));
+  }
+}
+
+const textOf = (paths: ReadonlyMap<string, string>): string =>
+  JSON.stringify(Object.fromEntries([...paths].sort()));

@@ -1,0 +1,26 @@
+// Lets apps see their callers' addresses. The kernel must give an app's answers the mark of the request, or they would leave the host.
+import type { Runner } from "../process/exec.ts";
+
+export const CALLER_SYSCTLS = [
+  "net.ipv4.tcp_fwmark_accept",
+  "net.ipv4.fwmark_reflect",
+  "net.ipv6.fwmark_reflect",
+] as const;
+
+export const pathOf = (sysctl: string): string => `/proc/sys/${sysctl.replaceAll(".", "/")}`;
+
+/** Prints the sysctls that stay off, one per line. A host without IPv6 lacks one of them. */
+const SET = `for f in ${CALLER_SYSCTLS.map(pathOf).join(" ")}; do
+  [ -e $f ] || continue
+  [ "$(cat $f)" = 1 ] || (echo 1 >$f) 2>/dev/null
+  [ "$(cat $f)" = 1 ] || echo $f
+done`;
+
+/** Undefined: apps see them. Units may not write there, so \`meshctl join\` leaves a file in /etc/sysctl.d. */
+export async function showCallers(runner: Runner): Promise<string | undefined> {
+  const { stdout } = await runner.run(["sh", "-c", SET]);
+  const off = CALLER_SYSCTLS.filter((one) => stdout.includes(pathOf(one)));
+  return off.length === 0
+    ? undefined
+    : `apps see 240.240.255.254 instead of their callers' addresses: set ${off.join(", ")} to 1 (sysctl -w, and a file in /etc/sysctl.d)`;
+}

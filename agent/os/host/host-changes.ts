@@ -1,0 +1,173 @@
+// Reports that another program may have changed this host: firewall tables, routing rules, our routes, interfaces, addresses, files of
+// /etc and resolv.conf. It reads no details: the listener compares the host with what it wants. The kernel sends the events
+// (netlink(7), inotify(7)), so an idle host costs nothing.
+import { realpathSync } from "node:fs";
+import { dirname } from "node:path";
+import { ROUTE_PROTOCOL } from "../../redirect/plan/rules.ts";
+import { ARGUMENTS_AT, type Loop, SCRATCH_AT, type Watcher } from "../loop/loop.ts";
+import { setOption } from "../loop/socket.ts";
+import { ENOBUFS, SO_RCVBUF, SOCK_FLAGS, SOCK_RAW, SOL_SOCKET } from "../sys/libc.ts";
+import { DYNAMIC_USERS } from "./host-users.ts";
+
+/** Programs change several things in a row: the first report waits for the others. */
+const GATHER_MS = 20;
+/** Under a storm of changes (Docker restarting 50 containers) this thread wakes and reports this often. */
+const REPORT_EVERY_MS = 250;
+
+const AF_NETLINK = 16;
+const NETLINK_ROUTE = 0;
+const NETLINK_NETFILTER = 12;
+/** Bits of linux/rtnetlink.h: LINK, IPV4_IFADDR, IPV4_ROUTE, IPV4_RULE, IPV6_IFADDR, IPV6_ROUTE, IPV6_RULE. */
+const ROUTE_GROUPS = 0x1 | 0x10 | 0x40 | 0x80 | 0x100 | 0x400 | 0x4_0000;
+/** NFNLGRP_NFTABLES */
+const NFTABLES_GROUP = 0x40;
+/** A full queue loses events, not the fact that there were some. */
+const QUEUE_BYTES = 16_384;
+const READ_BYTES = 4_096;
+
+const SO_ATTACH_FILTER = 26;
+const PASS = -1;
+const DROP = 0;
+/** Classic BPF (linux/filter.h): code, jump if true, jump if false, operand. */
+type Instruction = readonly [code: number, ifTrue: number, ifFalse: number, operand: number];
+const loadByte = (at: number): Instruction => [0x30, 0, 0, at];
+const isEqual = (value: number, ifTrue: number, ifFalse: number): Instruction => [
+  ...([0x15, ifTrue, ifFalse] as const),
+  value,
+];
+const verdict = (value: number): Instruction => [0x06, 0, 0, value];
+/** Low byte of nlmsg_type; x86-64 and arm64 are little-endian. */
+const TYPE_AT = 4;
+/** rtm_protocol, behind struct nlmsghdr. */
+const PROTOCOL_AT = 16 + 5;
+
+/** Without set elements, which the DNS lease renews three times a second, and the notice that ends each transaction. */
+const NFTABLES_FILTER = [
+  loadByte(TYPE_AT),
+  isEqual(12, 3, 0), // NFT_MSG_NEWSETELEM
+  isEqual(14, 2, 0), // NFT_MSG_DELSETELEM
+  isEqual(15, 1, 0), // NFT_MSG_NEWGEN
+  verdict(PASS),
+  verdict(DROP),
+];
+/** Of routes only removed ones of ours: a router's host may change thousands a second. */
+const ROUTE_FILTER = [
+  loadByte(TYPE_AT),
+  isEqual(24, 4, 0), // RTM_NEWROUTE
+  isEqual(25, 0, 2), // RTM_DELROUTE
+  loadByte(PROTOCOL_AT),
+  isEqual(ROUTE_PROTOCOL, 0, 1),
+  verdict(PASS),
+  verdict(DROP),
+];
+
+/** IN_MODIFY, IN_CLOSE_WRITE, IN_MOVED_FROM, IN_MOVED_TO, IN_CREATE, IN_DELETE */
+const FILE_EVENTS = 0x2 | 0x8 | 0x40 | 0x80 | 0x100 | 0x200;
+
+export class HostChanges implements Watcher {
+  readonly #loop: Loop;
+  readonly #report: () => void;
+  readonly #descriptors: readonly number[];
+  readonly #files: number;
+  #reportedMs = Number.NEGATIVE_INFINITY;
+  #isGathering = false;
+  #isClosed = false;
+
+  constructor(loop: Loop, report: () => void) {
+    this.#loop = loop;
+    this.#report = report;
+    this.#files = loop.libc.inotify_init1(SOCK_FLAGS); // IN_NONBLOCK and IN_CLOEXEC have the same values
+    // What the kernel refuses is missing here, and found by whoever looks from time to time.
+    this.#descriptors = [
+      this.#listen(NETLINK_NETFILTER, NFTABLES_GROUP, NFTABLES_FILTER),
+      this.#listen(NETLINK_ROUTE, ROUTE_GROUPS, ROUTE_FILTER),
+      this.#files,
+    ].filter((fd) => fd >= 0);
+    this.#watchFiles();
+    for (const fd of this.#descriptors) loop.watch(fd, this, "level");
+  }
+
+  onReady(): void {
+    if (this.#isGathering || this.#isClosed) return;
+    this.#isGathering = true;
+    const { wheel } = this.#loop;
+    for (const fd of this.#descriptors) {
+      this.#loop.unwatch(fd);
+      this.#loop.hold(fd); // so that it is closed if this thread dies
+    }
+    const restMs = this.#reportedMs + REPORT_EVERY_MS - this.#loop.nowMs();
+    wheel.after(Math.max(GATHER_MS, restMs), () => this.#reportAll());
+  }
+
+  /** Queues are emptied before the report: what comes later is reported again. */
+  #reportAll(): void {
+    if (this.#isClosed) return;
+    this.#isGathering = false;
+    this.#reportedMs = this.#loop.nowMs();
+    for (const fd of this.#descriptors) this.#empty(fd);
+    this.#watchFiles();
+    for (const fd of this.#descriptors) {
+      this.#loop.unwatch(fd);
+      this.#loop.watch(fd, this, "level");
+    }
+    this.#report();
+  }
+
+  #empty(fd: number): void {
+    const { libc } = this.#loop;
+    const at = this.#loop.at(SCRATCH_AT);
+    while (libc.read(fd, at, READ_BYTES) > 0 || this.#loop.errno() === ENOBUFS);
+  }
+
+  close(): void {
+    if (this.#isClosed) return;
+    this.#isClosed = true;
+    for (const fd of this.#descriptors) {
+      this.#loop.unwatch(fd);
+      this.#loop.closeLater(fd);
+    }
+  }
+
+  /** -1: the kernel refuses. */
+  #listen(protocol: number, groups: number, filter: readonly Instruction[]): number {
+    const { libc, arena } = this.#loop;
+    const fd = libc.socket(AF_NETLINK, SOCK_RAW | SOCK_FLAGS, protocol);
+    if (fd < 0) return -1;
+    setOption(this.#loop, fd, SOL_SOCKET, SO_RCVBUF, QUEUE_BYTES);
+    this.#attach(fd, filter);
+    const word = ARGUMENTS_AT >> 2; // struct sockaddr_nl
+    arena.words.set([AF_NETLINK, 0, groups], word);
+    if (libc.bind(fd, this.#loop.at(ARGUMENTS_AT), 12) === 0) return fd;
+    libc.close(fd);
+    return -1;
+  }
+
+  #attach(fd: number, filter: readonly Instruction[]): void {
+    const { words, bytes } = this.#loop.arena;
+    filter.forEach(([code, ifTrue, ifFalse, operand], i) => {
+      const at = SCRATCH_AT + i * 8;
+      bytes.set([code, 0, ifTrue, ifFalse], at);
+      words[(at >> 2) + 1] = operand;
+    });
+    words.set([filter.length, 0, this.#loop.at(SCRATCH_AT), 0], ARGUMENTS_AT >> 2); // struct sock_fprog
+    const program = this.#loop.at(ARGUMENTS_AT);
+    this.#loop.libc.setsockopt(fd, SOL_SOCKET, SO_ATTACH_FILTER, program, 16);
+  }
+
+  /** resolv.conf is often a link to a file of the program that writes it: whichever of the two is replaced, its directory says so. The file itself
+   *  is watched for where it was mounted. Watching again what is watched already changes nothing. */
+  #watchFiles(): void {
+    const link = "/etc/resolv.conf";
+    const paths = new Set([dirname(link), link, "/run/systemd/resolve", DYNAMIC_USERS]);
+    try {
+      paths.add(dirname(realpathSync(link)));
+    } catch {
+      // a dangling link, or none: /etc tells when that changes
+    }
+    for (const path of paths) {
+      const at = this.#loop.at(SCRATCH_AT);
+      this.#loop.arena.bytes.set(new TextEncoder().encode(`${path}\0`), SCRATCH_AT);
+      this.#loop.libc.inotify_add_watch(this.#files, at, FILE_EVENTS);
+    }
+  }
+}

@@ -1,0 +1,133 @@
+// Who takes connections and datagrams on this host. The kernel is asked again and again whether something changed; ss(8) then tells all of it.
+import { err, ok, type Result } from "../../base/result.ts";
+import { unmapped } from "../../redirect/guard/bypasses.ts";
+import type { Runner } from "../process/exec.ts";
+import { failure } from "../process/exec-error.ts";
+import { mapArena } from "../sys/ffi.ts";
+import { AF_INET, AF_INET6, MSG_DONTWAIT, openLibc, SOCK_FLAGS, SOCK_RAW } from "../sys/libc.ts";
+
+export interface Listening {
+  readonly isUdp: boolean;
+  /** `*`: all addresses of both families; `0.0.0.0` or `::`: all of one. */
+  readonly address: string;
+  readonly port: number;
+  /** Of the process that made the socket: root's, where a server changes its user later. */
+  readonly uid: number;
+  /** Its systemd unit's, as a path; undefined: this host does not tell. */
+  readonly cgroup: string | undefined;
+}
+
+const AF_NETLINK = 16;
+const NETLINK_SOCK_DIAG = 4;
+const SOCK_DIAG_BY_FAMILY = 20;
+/** An older question (linux/inet_diag.h), which is answered for both families at once. */
+const TCPDIAG_GETSOCK = 18;
+const NLMSG_DONE = 3;
+const NLMSG_ERROR = 2;
+const REQUEST_DUMP = 0x301;
+const IPPROTO_UDP = 17;
+/** Bits of states: of TCP listening ones, of UDP those that take datagrams of everybody (TCP_LISTEN, TCP_CLOSE). */
+const TCP_STATES = 1 << 10;
+const UDP_STATES = 1 << 7;
+
+const HEADER_BYTES = 16;
+/** Where the states are in struct inet_diag_req and inet_diag_req_v2, and how long these are. */
+const TCP_REQUEST = { statesAt: HEADER_BYTES + 52, bytes: HEADER_BYTES + 60 };
+const UDP_REQUEST = { statesAt: HEADER_BYTES + 4, bytes: HEADER_BYTES + 56 };
+/** Of an answer: struct inet_diag_msg behind its header. */
+const [PORT_AT, ADDRESS_AT, UID_AT, INODE_AT, MESSAGE_BYTES] = [20, 24, 80, 84, 88];
+const MEMORY_BYTES = 65_536;
+const ANSWER_AT = 1_024;
+
+interface Ports {
+  readonly tcp: ReadonlySet<number>;
+  readonly udp: ReadonlySet<number>;
+}
+
+/** The kernel's list of listening sockets (sock_diag(7)). /proc/net/tcp would go through its table of connections too, which takes milliseconds. */
+export class ListeningSockets {
+  readonly #libc = openLibc();
+  readonly #arena = mapArena(MEMORY_BYTES);
+  readonly #view = new DataView(this.#arena.buffer);
+  /** Open until an answer breaks off. */
+  #fd = -1;
+
+  /** Changes when somebody begins or ceases to listen on one of these ports. */
+  text({ tcp, udp }: Ports): string {
+    const rows: string[] = [];
+    if (tcp.size > 0) this.#list(TCPDIAG_GETSOCK, AF_INET, tcp, rows);
+    if (udp.size > 0)
+      for (const family of [AF_INET, AF_INET6]) this.#list(SOCK_DIAG_BY_FAMILY, family, udp, rows);
+    return rows.sort().join();
+  }
+
+  #list(type: number, family: number, ports: ReadonlySet<number>, rows: string[]): void {
+    const isTcp = type === TCPDIAG_GETSOCK;
+    const { statesAt, bytes: length } = isTcp ? TCP_REQUEST : UDP_REQUEST;
+    const view = this.#view;
+    const { base, bytes } = this.#arena;
+    bytes.fill(0, 0, length);
+    view.setUint32(0, length, true);
+    view.setUint16(4, type, true);
+    view.setUint16(6, REQUEST_DUMP, true);
+    view.setUint8(HEADER_BYTES, family);
+    if (!isTcp) view.setUint8(HEADER_BYTES + 1, IPPROTO_UDP);
+    view.setUint32(statesAt, isTcp ? TCP_STATES : UDP_STATES, true);
+    if (this.#fd < 0)
+      this.#fd = this.#libc.socket(AF_NETLINK, SOCK_RAW | SOCK_FLAGS, NETLINK_SOCK_DIAG);
+    // The kernel lists on as it is read.
+    let end = this.#libc.send(this.#fd, base, length, 0);
+    for (let isOver = false; end > 0 && !isOver; ) {
+      end = this.#libc.recv(this.#fd, base + ANSWER_AT, MEMORY_BYTES - ANSWER_AT, MSG_DONTWAIT);
+      isOver = end > 0 && this.#read(ANSWER_AT + end, ports, rows);
+    }
+    if (end > 0) return;
+    this.#libc.close(this.#fd);
+    this.#fd = -1;
+  }
+
+  /** True: that was the last. */
+  #read(end: number, ports: ReadonlySet<number>, rows: string[]): boolean {
+    const view = this.#view;
+    for (let at = ANSWER_AT; at + 16 <= end; ) {
+      const length = view.getUint32(at, true);
+      const type = view.getUint16(at + 4, true);
+      if (type === NLMSG_DONE || type === NLMSG_ERROR || length < MESSAGE_BYTES) return true;
+      const port = view.getUint16(at + PORT_AT);
+      if (ports.has(port)) {
+        const words = [0, 4, 8, 12].map((word) => view.getUint32(at + ADDRESS_AT + word));
+        const address = words.some((word) => word !== 0) ? words.join(".") : "*";
+        const uid = view.getUint32(at + UID_AT, true);
+        rows.push(`${address} ${port} ${uid} ${view.getUint32(at + INODE_AT, true)}`);
+      }
+      at += (length + 3) & ~3;
+    }
+    return false;
+  }
+}
+
+/** To one address, not to all. */
+export const isAnyBound = (text: string): boolean => /(^|,)[^*,]/.test(text);
+
+export async function listListening(runner: Runner): Promise<Result<readonly Listening[], string>> {
+  const argv = ["ss", "-Htulne"];
+  const ran = await runner.run(argv);
+  return ran.code === 0 ? ok(ran.stdout.split("\n").flatMap(readLine)) : err(failure(argv, ran));
+}
+
+function readLine(line: string): readonly Listening[] {
+  const [protocol = "", , , , local = ""] = line.trim().split(/\s+/);
+  const [, address = "", port = ""] = /^(.+):(\d+)$/.exec(unmapped(local)) ?? [];
+  if (address === "") return [];
+  // Where cgroups are not of version 2, all sockets have the root's.
+  const [, cgroup] = / cgroup:(\/\S+)/.exec(line) ?? [];
+  return [
+    {
+      isUdp: protocol === "udp",
+      address: address.replace(/%.*/, "").replace(/[[\]]/g, ""),
+      port: Number(port),
+      uid: Number(/ uid:(\d+)/.exec(line)?.[1] ?? 0), // root's is left out
+      cgroup,
+    },
+  ];
+}

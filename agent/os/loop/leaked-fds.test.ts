@@ -1,0 +1,111 @@
+import { expect, test } from "bun:test";
+import { existsSync, readFileSync } from "node:fs";
+import { connect } from "node:net";
+import { freePort } from "../../../test/support/base/free-port.ts";
+import { snapshot, workload } from "../../../test/support/mesh/mesh-fixture.ts";
+import type { FromThread, ToThread } from "../../control/supervisor/thread-messages.ts";
+import { splitSnapshot } from "../../policy/lookup/snapshot-chunks.ts";
+import { startThread } from "../sys/thread.ts";
+import { closeLeftBehind, type LeftBehind } from "./leaked-fds.ts";
+
+const listens = (port: number): boolean =>
+  readFileSync("/proc/self/net/tcp", "utf8").includes(
+    `0100007F:${port.toString(16).toUpperCase().padStart(4, "0")} 00000000:0000 0A`,
+  );
+
+/** A real data thread that serves; returns what is left of it and a way to end it. */
+async function serve(ports: readonly [host: number, inbound: number, workload: number]) {
+  const [hostListenerPort, inboundPort, outboundPort] = ports;
+  let left: LeftBehind = {
+    descriptors: { epoll: -1, ring: undefined },
+    belongings: { mappings: [], descriptors: [] },
+  };
+  let tellServing = (): void => {};
+  const serving = new Promise<void>((resolve) => {
+    tellServing = resolve;
+  });
+  let tellExit = (): void => {};
+  const exited = new Promise<void>((resolve) => {
+    tellExit = resolve;
+  });
+  const thread = startThread<FromThread, ToThread>({
+    onMessage: (message) => {
+      if (message.type === "started") left = message;
+      if (message.type === "serving") tellServing();
+    },
+    onExit: () => tellExit(),
+  });
+  const config = {
+    index: 0,
+    seed: 1,
+    slots: new SharedArrayBuffer(4096),
+    beat: new SharedArrayBuffer(4),
+    takesFaults: false,
+    held: new SharedArrayBuffer(4096),
+    buckets: { memory: new SharedArrayBuffer(16), reserved: 0, seed: [1, 2] as const },
+    connectionsMax: 10,
+    callerSlots: { first: 0, count: 2 },
+    http: {
+      headersMax: 100,
+      headerTimeoutMs: 10_000,
+      bodyTimeoutMs: 0,
+      streamIdleTimeoutMs: 0,
+      tcpIdleTimeoutMs: 0,
+    },
+    drainTimeoutMs: 100,
+    accessLog: "off" as const,
+    hostListenerPort,
+    inboundPort,
+    containerPort: 0,
+    meshPort: 0,
+    hasIpv6: false,
+    listensIpv6: false,
+    usesUring: true,
+    resumesSessions: true,
+    isRedirected: false,
+    watchesHost: false,
+    holdsCalls: false,
+    ...{ resolvers: [], standIns: [], searchDomains: [] },
+    dns: undefined,
+    notifySocket: undefined,
+    opensListeners: true,
+    hearsDatagrams: true,
+    kept: [],
+    credentialPlaces: [],
+    challengePlace: "",
+  };
+  thread.send({ type: "start", config });
+  const workloads = [workload("client", { outboundPort })];
+  for (const piece of splitSnapshot(snapshot("10.0.0.1", { workloads })))
+    thread.send({ type: "snapshot", piece });
+  await serving;
+  const die = (): Promise<void> => {
+    thread.send({ type: "snapshot", piece: { is: "nonsense" } as never }); // a bug: uncaught in the thread
+    return exited;
+  };
+  return { left, die };
+}
+
+test("a thread that died leaves its listeners open, and they are closed for it, with what waited there", async () => {
+  const ports = [await freePort(), await freePort(), await freePort()] as const;
+  const { left, die } = await serve(ports);
+  const { descriptors, belongings } = left;
+  const isMapped = (): boolean =>
+    belongings.mappings.some(({ at }) =>
+      readFileSync("/proc/self/maps", "utf8").includes(`${at.toString(16)}-`),
+    );
+  await die();
+  expect([listens(ports[0]), listens(ports[2])]).toEqual([true, true]);
+  const client = connect(ports[0], "127.0.0.1");
+  await new Promise<void>((resolve) => client.once("connect", resolve));
+  const ended = new Promise<string | undefined>((resolve) =>
+    client.once("error", (error: NodeJS.ErrnoException) => resolve(error.code)),
+  );
+  expect(isMapped()).toBe(true);
+  expect(closeLeftBehind(left)).toBe(4);
+  expect(isMapped()).toBe(false);
+  expect(await ended).toBe("ECONNRESET");
+  expect([listens(ports[0]), listens(ports[2])]).toEqual([false, false]);
+  for (const fd of [descriptors.epoll, descriptors.ring])
+    expect(fd === undefined || existsSync(`/proc/self/fd/${fd}`)).toBe(fd === undefined);
+});

@@ -1,0 +1,91 @@
+// Connected sockets of which another process may hold a copy. close() then sends nothing, so these calls end the connection itself.
+import type { SocketCounters } from "../../base/net/relay-state.ts";
+import { type Arena, openLibrary } from "../sys/ffi.ts";
+import { openLibc, SHUT_RDWR, SO_LINGER, SOL_SOCKET, SOL_TCP, TCP_INFO } from "../sys/libc.ts";
+
+/** 2 KiB of an arena for the arguments of a call. */
+export interface Room {
+  readonly arena: Arena;
+  readonly at: number;
+}
+
+const open = () =>
+  openLibrary("libc.so.6", {
+    ioctl: "i32 i32 word at",
+    socketpair: "i32 i32 i32 i32 at",
+    memfd_create: "i32 at u32",
+  });
+let opened: ReturnType<typeof open> | undefined;
+/** Bound at the first use: many agents never need them. */
+export function moreLibc(): ReturnType<typeof open> {
+  opened ??= open();
+  return opened;
+}
+
+/** While on, the last close() sends a reset, also if the service manager makes it. An end in order would look like a complete stream. */
+export function setResetByDefault({ arena, at }: Room, fd: number, isOn: boolean): void {
+  arena.words.set([isOn ? 1 : 0, 0], at >> 2);
+  openLibc().setsockopt(fd, SOL_SOCKET, SO_LINGER, arena.base + at, 8);
+}
+
+/** Sends FIN behind the bytes that were written. */
+export function endShared(room: Room, fd: number): void {
+  setResetByDefault(room, fd, false);
+  openLibc().shutdown(fd, SHUT_RDWR);
+}
+
+/** Sends a reset: connect(2) with AF_UNSPEC aborts a TCP connection. A unix socket has no reset. */
+export function resetShared({ arena, at }: Room, fd: number): void {
+  const libc = openLibc();
+  arena.bytes.fill(0, at, at + 16);
+  if (libc.connect(fd, arena.base + at, 16) !== 0) libc.shutdown(fd, SHUT_RDWR);
+}
+
+// struct tcp_info (linux/tcp.h), since Linux 4.1; ioctls of tcp(7).
+const BYTES_ACKED_AT = 120;
+const BYTES_RECEIVED_AT = 128;
+const INFO_BYTES = 136;
+const VALUE_AT = 256;
+const ESTABLISHED = 1;
+const CLOSE_WAIT = 8;
+const SIOCINQ = 0x541b;
+const SIOCOUTQ = 0x5411;
+const TRIES_MAX = 100;
+
+/** Undefined: no TCP socket, or its sending direction has ended. */
+export function readCounters(room: Room, fd: number): SocketCounters | undefined {
+  for (let tries = 0; tries < TRIES_MAX; tries++) {
+    const before = readInfo(room, fd);
+    const [unread, unacked] = [queued(room, fd, SIOCINQ), queued(room, fd, SIOCOUTQ)];
+    const info = readInfo(room, fd);
+    if (info === undefined || unread < 0 || unacked < 0) return undefined;
+    // A packet may arrive between the calls.
+    if (before?.received === info.received && before.acked === info.acked)
+      return { read: info.received - info.fins - unread, written: info.acked + unacked };
+  }
+  return undefined;
+}
+
+/** `fins`: the peer's FIN counts as a received byte. */
+function readInfo({ arena, at }: Room, fd: number) {
+  const { words, base, bytes } = arena;
+  words[(at + VALUE_AT) >> 2] = INFO_BYTES;
+  const got = openLibc().getsockopt(fd, SOL_TCP, TCP_INFO, base + at, base + at + VALUE_AT);
+  if (got !== 0 || words[(at + VALUE_AT) >> 2] !== INFO_BYTES) return undefined;
+  const state = bytes[at];
+  if (state !== ESTABLISHED && state !== CLOSE_WAIT) return undefined;
+  const view = new DataView(arena.buffer, at);
+  return {
+    acked: Number(view.getBigUint64(BYTES_ACKED_AT, true)),
+    received: Number(view.getBigUint64(BYTES_RECEIVED_AT, true)),
+    fins: state === CLOSE_WAIT ? 1 : 0,
+  };
+}
+
+/** Written and not acknowledged by the peer, whether sent or not. -1: the kernel does not say. */
+export const unackedBytes = (room: Room, fd: number): number => queued(room, fd, SIOCOUTQ);
+
+function queued({ arena, at }: Room, fd: number, request: number): number {
+  const got = moreLibc().ioctl(fd, request, arena.base + at + VALUE_AT);
+  return got === 0 ? (arena.words[(at + VALUE_AT) >> 2] as number) : -1;
+}

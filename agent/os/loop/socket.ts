@@ -1,0 +1,280 @@
+// Opening, tuning and asking sockets, by libc on the loop's arena. Everything here is a call and its errno; streams are in agent/os/tcp/tcp.ts.
+import type { KeepaliveTimes, OriginalDestination, PlainTarget } from "../../base/net/net.ts";
+import { err, ok, type Result } from "../../base/result.ts";
+import {
+  AF_INET,
+  AF_INET6,
+  EINPROGRESS,
+  errnoName,
+  IP_BIND_ADDRESS_NO_PORT,
+  IP_TRANSPARENT,
+  IPV6_TRANSPARENT,
+  IPV6_V6ONLY,
+  SO_BINDTODEVICE,
+  SO_ERROR,
+  SO_KEEPALIVE,
+  SO_LINGER,
+  SO_MARK,
+  SO_ORIGINAL_DST,
+  SO_REUSEADDR,
+  SO_REUSEPORT,
+  SOCK_DGRAM,
+  SOCK_FLAGS,
+  SOCK_STREAM,
+  SOL_IP,
+  SOL_IPV6,
+  SOL_SOCKET,
+  SOL_TCP,
+  TCP_KEEPCNT,
+  TCP_KEEPIDLE,
+  TCP_KEEPINTVL,
+  TCP_NODELAY,
+  TCP_QUICKACK,
+} from "../sys/libc.ts";
+import { readAddress, readPort, SOCKADDR_BYTES, writeSockaddr } from "./address.ts";
+import { ARGUMENTS_AT, type Loop } from "./loop.ts";
+
+const SOCKADDR_AT = ARGUMENTS_AT;
+const LENGTH_AT = ARGUMENTS_AT + 64;
+const VALUE_AT = ARGUMENTS_AT + 128;
+/** Connections wait here while all threads are busy; the kernel caps it at net.core.somaxconn. */
+const BACKLOG = 4096;
+
+export function setOption(
+  loop: Loop,
+  fd: number,
+  level: number,
+  name: number,
+  value: number,
+): number {
+  loop.arena.words[VALUE_AT >> 2] = value;
+  return loop.libc.setsockopt(fd, level, name, loop.at(VALUE_AT), 4);
+}
+
+/** It may have an address that is not this host's. */
+export const setTransparent = (loop: Loop, fd: number, isIpv6: boolean): boolean =>
+  setOption(loop, fd, isIpv6 ? SOL_IPV6 : SOL_IP, isIpv6 ? IPV6_TRANSPARENT : IP_TRANSPARENT, 1) ===
+  0;
+
+export function setNoDelay(loop: Loop, fd: number): void {
+  setOption(loop, fd, SOL_TCP, TCP_NODELAY, 1);
+}
+
+/** A peer that fell silent is noticed within about 3 s while nothing is under way; for the rest see agent/os/tls/dead-peer.ts. */
+export function setLiveness(loop: Loop, fd: number): void {
+  setOption(loop, fd, SOL_SOCKET, SO_KEEPALIVE, 1);
+  setOption(loop, fd, SOL_TCP, TCP_KEEPIDLE, 1);
+  setOption(loop, fd, SOL_TCP, TCP_KEEPINTVL, 1);
+  setOption(loop, fd, SOL_TCP, TCP_KEEPCNT, 2);
+}
+
+/** close() will send RST. */
+export function setResetOnClose(loop: Loop, fd: number): void {
+  loop.arena.words[VALUE_AT >> 2] = 1;
+  loop.arena.words[(VALUE_AT >> 2) + 1] = 0;
+  loop.libc.setsockopt(fd, SOL_SOCKET, SO_LINGER, loop.at(VALUE_AT), 8);
+}
+
+/** Conntrack forgets a silent connection, after five days or after what an administrator set, and with it where its packets are redirected to. A probe now and
+ *  then keeps it. A client that does not answer for ten hours (a laptop that sleeps) is given up. */
+const PROBE_EVERY_SECONDS = 300;
+const PROBES_MAX = 127;
+
+/** Of a dialled socket; what is absent stays as the host has it. */
+export function setProbes(
+  loop: Loop,
+  fd: number,
+  { idleSeconds, intervalSeconds, probes }: KeepaliveTimes,
+): void {
+  setOption(loop, fd, SOL_SOCKET, SO_KEEPALIVE, 1);
+  if (idleSeconds !== undefined) setOption(loop, fd, SOL_TCP, TCP_KEEPIDLE, idleSeconds);
+  if (intervalSeconds !== undefined) setOption(loop, fd, SOL_TCP, TCP_KEEPINTVL, intervalSeconds);
+  if (probes !== undefined) setOption(loop, fd, SOL_TCP, TCP_KEEPCNT, probes);
+}
+
+/** Accepted sockets take these options over. */
+function setKeepalive(loop: Loop, fd: number): void {
+  setOption(loop, fd, SOL_SOCKET, SO_KEEPALIVE, 1);
+  setOption(loop, fd, SOL_TCP, TCP_KEEPIDLE, PROBE_EVERY_SECONDS);
+  setOption(loop, fd, SOL_TCP, TCP_KEEPINTVL, PROBE_EVERY_SECONDS);
+  setOption(loop, fd, SOL_TCP, TCP_KEEPCNT, PROBES_MAX);
+}
+
+/** A listening TCP socket shared by all threads (SO_REUSEPORT). `::` also takes IPv4. */
+export function listenTcp(loop: Loop, address: string, port: number): Result<number, string> {
+  const length = writeSockaddr(loop.arena.bytes, SOCKADDR_AT, address, port);
+  if (length === 0) return err(`${address} is no IP address`);
+  const fd = loop.libc.socket(length === 16 ? AF_INET : AF_INET6, SOCK_STREAM | SOCK_FLAGS, 0);
+  if (fd < 0) return err(errnoName(loop.errno()));
+  setOption(loop, fd, SOL_SOCKET, SO_REUSEADDR, 1);
+  setOption(loop, fd, SOL_SOCKET, SO_REUSEPORT, 1);
+  setKeepalive(loop, fd);
+  if (length === 28) setOption(loop, fd, SOL_IPV6, IPV6_V6ONLY, address === "::" ? 0 : 1);
+  const isUp =
+    loop.libc.bind(fd, loop.at(SOCKADDR_AT), length) === 0 && loop.libc.listen(fd, BACKLOG) === 0;
+  if (isUp) return ok(fd);
+  const reason = errnoName(loop.errno());
+  loop.libc.close(fd);
+  return err(reason);
+}
+
+/** Where a dialled socket comes from. */
+export interface DialFrom {
+  readonly address: string;
+  /** 0 and undefined: any. */
+  readonly port?: number;
+  /** The address is not this host's: only loopback delivers, and what answers must find its way back. */
+  readonly isBorrowed?: boolean;
+  readonly mark?: number;
+  /** Not only loopback delivers: a container may answer. */
+  readonly isPublished?: boolean;
+}
+
+const AF_UNIX = 1;
+/** Of sockaddr_un, without its final zero. */
+const UNIX_PATH_MAX = 107;
+/** The bytes of "lo" as a little-endian integer. Binding by index would need Linux 5.0. */
+const LOOPBACK_NAME = 0x6f6c;
+const ANY_PORT = 9;
+
+/** Begins to connect; the outcome comes as an event. */
+export function connectTcp(
+  loop: Loop,
+  address: string,
+  port: number,
+  from: DialFrom | undefined,
+  { isProbe, keepalive }: Pick<PlainTarget, "isProbe" | "keepalive"> = {},
+): Result<number, string> {
+  const { libc } = loop;
+  const family = address.includes(":") ? AF_INET6 : AF_INET;
+  const fd = libc.socket(family, SOCK_STREAM | SOCK_FLAGS, 0);
+  if (fd < 0) return err(errnoName(loop.errno()));
+  setNoDelay(loop, fd);
+  // The last packet of the handshake waits up to 200 ms for company. A reset comes first, and the app never hears of the connection.
+  if (keepalive !== undefined) setProbes(loop, fd, keepalive);
+  if (isProbe) setOption(loop, fd, SOL_TCP, TCP_QUICKACK, 0);
+  if (from !== undefined) {
+    bindLate(loop, fd, family === AF_INET6, from);
+    const length = writeSockaddr(loop.arena.bytes, SOCKADDR_AT, from.address, from.port ?? 0);
+    if (libc.bind(fd, loop.at(SOCKADDR_AT), length) !== 0) return refuse(loop, fd);
+  }
+  const length = writeSockaddr(loop.arena.bytes, SOCKADDR_AT, address, port);
+  if (length === 0) {
+    libc.close(fd);
+    return err("EINVAL");
+  }
+  if (libc.connect(fd, loop.at(SOCKADDR_AT), length) === 0 || loop.errno() === EINPROGRESS)
+    return ok(fd);
+  return refuse(loop, fd);
+}
+
+/** unix(7). Connects at once, or fails: `EAGAIN` where its app is behind with accepting. `@NAME`: no file. */
+export function connectUnix(loop: Loop, path: string): Result<number, string> {
+  const { libc, arena } = loop;
+  const name = Buffer.from(path.startsWith("@") ? `\0${path.slice(1)}` : path);
+  if (name.length > UNIX_PATH_MAX) return err("ENAMETOOLONG");
+  const fd = libc.socket(AF_UNIX, SOCK_STREAM | SOCK_FLAGS, 0);
+  if (fd < 0) return err(errnoName(loop.errno()));
+  arena.bytes.fill(0, SOCKADDR_AT, SOCKADDR_AT + 2 + UNIX_PATH_MAX + 1);
+  arena.bytes[SOCKADDR_AT] = AF_UNIX;
+  arena.bytes.set(name, SOCKADDR_AT + 2);
+  const length = 2 + name.length + (path.startsWith("@") ? 0 : 1);
+  return libc.connect(fd, loop.at(SOCKADDR_AT), length) === 0 ? ok(fd) : refuse(loop, fd);
+}
+
+/** Which address of ours the kernel would choose. A datagram socket that is connected sends nothing. */
+export function sourceTo(loop: Loop, address: string): string | undefined {
+  const { libc } = loop;
+  const fd = libc.socket(address.includes(":") ? AF_INET6 : AF_INET, SOCK_DGRAM | SOCK_FLAGS, 0);
+  if (fd < 0) return undefined;
+  const length = writeSockaddr(loop.arena.bytes, SOCKADDR_AT, address, ANY_PORT);
+  const isThere = length > 0 && libc.connect(fd, loop.at(SOCKADDR_AT), length) === 0;
+  const source = isThere ? localEnd(loop, fd).address : undefined;
+  libc.close(fd);
+  return source;
+}
+
+/** Its port is chosen by connect(), for this destination alone. Of what goes by loopback a port is free again after a second, not sixty
+ *  (net.ipv4.tcp_tw_reuse). */
+function bindLate(
+  loop: Loop,
+  fd: number,
+  isIpv6: boolean,
+  { isBorrowed, mark, isPublished, port = 0 }: DialFrom,
+): void {
+  if (port > 0) setOption(loop, fd, SOL_SOCKET, SO_REUSEADDR, 1);
+  else setOption(loop, fd, SOL_IP, IP_BIND_ADDRESS_NO_PORT, 1);
+  if (isBorrowed !== true) return;
+  setTransparent(loop, fd, isIpv6);
+  if (mark !== undefined) setOption(loop, fd, SOL_SOCKET, SO_MARK, mark);
+  // IPv6 finds no way from there to an address of the host without the mark's table.
+  if (isPublished !== true && (mark !== undefined || !isIpv6))
+    setOption(loop, fd, SOL_SOCKET, SO_BINDTODEVICE, LOOPBACK_NAME);
+}
+
+function refuse(loop: Loop, fd: number): Result<number, string> {
+  const reason = errnoName(loop.errno());
+  loop.libc.close(fd);
+  return err(reason);
+}
+
+/** Accepts; the peer's sockaddr stays readable by acceptedFrom() until the next call. -1: see errno. */
+export function accept(loop: Loop, listener: number): number {
+  loop.arena.words[LENGTH_AT >> 2] = SOCKADDR_BYTES;
+  return loop.libc.accept4(listener, loop.at(SOCKADDR_AT), loop.at(LENGTH_AT), SOCK_FLAGS);
+}
+export const acceptedAddress = (loop: Loop): string => readAddress(loop.arena.bytes, SOCKADDR_AT);
+export const acceptedPort = (loop: Loop): number => readPort(loop.arena.bytes, SOCKADDR_AT);
+
+/** Where the kernel's REDIRECT took this connection from; undefined when it took it from nowhere. */
+export function originalDestination(
+  loop: Loop,
+  fd: number,
+  isIpv6: boolean,
+): OriginalDestination | undefined {
+  loop.arena.words[LENGTH_AT >> 2] = SOCKADDR_BYTES;
+  const level = isIpv6 ? SOL_IPV6 : SOL_IP;
+  const got = loop.libc.getsockopt(
+    fd,
+    level,
+    SO_ORIGINAL_DST,
+    loop.at(SOCKADDR_AT),
+    loop.at(LENGTH_AT),
+  );
+  if (got !== 0) return undefined;
+  const bytes = loop.arena.bytes;
+  return { address: readAddress(bytes, SOCKADDR_AT), port: readPort(bytes, SOCKADDR_AT) };
+}
+
+/** Our own address and port on this socket. */
+export function localEnd(loop: Loop, fd: number): OriginalDestination {
+  loop.arena.words[LENGTH_AT >> 2] = SOCKADDR_BYTES;
+  loop.libc.getsockname(fd, loop.at(SOCKADDR_AT), loop.at(LENGTH_AT));
+  const bytes = loop.arena.bytes;
+  return { address: readAddress(bytes, SOCKADDR_AT), port: readPort(bytes, SOCKADDR_AT) };
+}
+
+export function localEndText(loop: Loop, fd: number): string {
+  const { address, port } = localEnd(loop, fd);
+  return `${address}:${port}`;
+}
+
+/** Undefined: it is not connected (any more). */
+export function endsOf(
+  loop: Loop,
+  fd: number,
+): { readonly own: OriginalDestination; readonly peer: OriginalDestination } | undefined {
+  loop.arena.words[LENGTH_AT >> 2] = SOCKADDR_BYTES;
+  if (loop.libc.getpeername(fd, loop.at(SOCKADDR_AT), loop.at(LENGTH_AT)) !== 0) return undefined;
+  const bytes = loop.arena.bytes;
+  const peer = { address: readAddress(bytes, SOCKADDR_AT), port: readPort(bytes, SOCKADDR_AT) };
+  return { own: localEnd(loop, fd), peer };
+}
+
+/** The pending error of a socket, which this clears; undefined: none. */
+export function takeError(loop: Loop, fd: number): string | undefined {
+  loop.arena.words[LENGTH_AT >> 2] = 4;
+  loop.libc.getsockopt(fd, SOL_SOCKET, SO_ERROR, loop.at(VALUE_AT), loop.at(LENGTH_AT));
+  const code = loop.arena.words[VALUE_AT >> 2] as number;
+  return code === 0 ? undefined : errnoName(code);
+}

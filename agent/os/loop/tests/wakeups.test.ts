@@ -1,0 +1,112 @@
+// The thread of these tests has no tick: it hangs if it misses a wake-up. test/deno runs them under Deno.
+import { expect, test } from "bun:test";
+import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { pathToFileURL } from "node:url";
+import {
+  CELLS,
+  type Order,
+  WORKS,
+} from "../../../../test/support/threads/sleeping-thread-commands.ts";
+import { newWorker } from "../../sys/thread.ts";
+
+const THREAD = new URL("../../../../test/support/threads/sleeping-thread.ts", import.meta.url);
+const HUNG_AFTER_MS = 15_000;
+/** Deno's scheduler reads its queue every 31 turns by default, and its poller every 61. */
+const PHASES = 64;
+
+interface SleepingThread {
+  send(order: Order): void;
+  /** Lets a thread go on that holds in its last turn. */
+  release(): void;
+  /** Waits until the cell counts all orders sent. False: the thread hangs. */
+  reaches(cell: "done" | "asleepAfter"): boolean;
+}
+
+async function withThread(use: (thread: SleepingThread) => void): Promise<void> {
+  const worker = newWorker(THREAD);
+  await new Promise((resolve, reject) => {
+    worker.onmessage = resolve;
+    worker.onerror = ({ message }) => reject(new Error(message));
+  });
+  const cells = new Int32Array(new SharedArrayBuffer(16));
+  let sent = 0;
+  const thread: SleepingThread = {
+    send: (order) => {
+      sent++;
+      worker.postMessage(order);
+    },
+    release: () => {
+      Atomics.store(cells, CELLS.released, 1);
+      Atomics.notify(cells, CELLS.released);
+    },
+    reaches: (cell) => {
+      for (;;) {
+        const count = Atomics.load(cells, CELLS[cell]);
+        if (count === sent) return true;
+        if (Atomics.wait(cells, CELLS[cell], count, HUNG_AFTER_MS) === "timed-out") return false;
+      }
+    },
+  };
+  try {
+    thread.send({ is: "cells", cells });
+    expect(thread.reaches("asleepAfter")).toBe(true);
+    use(thread);
+  } finally {
+    worker.terminate();
+  }
+}
+
+test("a sleeping thread takes a message, however many turns it made before", () =>
+  withThread(({ send, reaches }) => {
+    for (let turns = 0; turns < PHASES; turns++) {
+      send({ is: "turn", turns, holds: false });
+      expect([turns, reaches("asleepAfter")]).toEqual([turns, true]);
+    }
+  }));
+
+test("a thread takes a message that comes in its last turn before it sleeps, and the next one", () =>
+  withThread(({ send, release, reaches }) => {
+    for (let turns = 0; turns < PHASES; turns++) {
+      send({ is: "turn", turns, holds: true });
+      expect([turns, reaches("done")]).toEqual([turns, true]);
+      send({ is: "nothing" });
+      release();
+      expect([turns, reaches("asleepAfter")]).toEqual([turns, true]);
+    }
+  }));
+
+test("a sleeping thread takes all messages of a burst", () =>
+  withThread(({ send, reaches }) => {
+    for (const count of [2, 10, 100, 5_000]) {
+      for (let i = 0; i < count; i++) send({ is: "nothing" });
+      expect([count, reaches("asleepAfter")]).toEqual([count, true]);
+    }
+  }));
+
+for (const work of WORKS)
+  test(`work of the runtime that the loop began ends without a tick: ${work}`, async () => {
+    const directory = mkdtempSync(join(tmpdir(), "ironmesh-wake-ups-"));
+    try {
+      await withThread(({ send, reaches }) => {
+        for (let i = 0; i < 8; i++) {
+          const path = join(directory, `${i}.ts`);
+          writeFileSync(path, `export const number: number = ${i};`);
+          send({ is: "work", work, url: pathToFileURL(path).href });
+          expect([i, reaches("asleepAfter")]).toEqual([i, true]);
+        }
+      });
+    } finally {
+      rmSync(directory, { recursive: true });
+    }
+  });
+
+test("each file of a data thread that loads code late uses the loop's waitFor()", () => {
+  const room = new URL("../../../thread/", import.meta.url);
+  const forgetful = readdirSync(room).filter((name) => {
+    const text = /(?<!\.test)\.ts$/.test(name) ? readFileSync(new URL(name, room), "utf8") : "";
+    return text.includes("import(") && !text.includes(".waitFor(");
+  });
+  expect(forgetful).toEqual([]);
+});

@@ -1,0 +1,279 @@
+// What conntrack knows of TCP connections, changed over a netlink socket (linux/netfilter/nfnetlink_conntrack.h): the same as `conntrack -I` and `conntrack -D`
+// of a program that most hosts do not have.
+//   remind            an established connection that it has forgotten, and where its packets are redirected to
+//   originalPort      where a connection began that the redirect changed
+//   forget            one connection that is over, so that its port may be used again for another
+//   forgetUnanswered  connections that nobody has answered yet, so that their next packet is judged as a first one
+import { addressBytes, readAddress, SOCKADDR_BYTES } from "../loop/address.ts";
+import { type Arena, mapArena, notOwned, ownedByThread } from "../sys/ffi.ts";
+import { AF_INET, AF_INET6, type Libc, MSG_DONTWAIT, openLibc } from "../sys/libc.ts";
+import {
+  type Attribute,
+  attributesIn,
+  encode,
+  HEADER_BYTES,
+  half,
+  message,
+  NESTED,
+  openNetfilter,
+  REQUEST,
+  word,
+} from "./netfilter.ts";
+
+/** NFNL_SUBSYS_CTNETLINK << 8 | IPCTNL_MSG_CT_NEW */
+const NEW_CONNECTION = 0x100;
+/** IPCTNL_MSG_CT_GET and IPCTNL_MSG_CT_DELETE. */
+const GET = 0x101;
+const DELETE = 0x102;
+const NLMSG_DONE = 3;
+/** NLM_F_REQUEST, NLM_F_ACK */
+const ACKNOWLEDGED = 0x005;
+/** NLM_F_EXCL, NLM_F_CREATE */
+const CREATE = 0x600;
+/** NLM_F_REQUEST, NLM_F_DUMP */
+const DUMP = 0x301;
+const EEXIST = 17;
+
+const TUPLE_ORIGINAL = 1;
+const TUPLE_REPLY = 2;
+const STATUS = 3;
+const PROTOCOL_STATE = 4;
+const REDIRECTED_FROM = 6;
+const TIMEOUT = 7;
+const REDIRECTED_TO = 13;
+const ZONE = 18;
+const STATUS_MASK = 26;
+const TCP = 6;
+const ESTABLISHED = 3;
+/** IPS_SEEN_REPLY, IPS_ASSURED, IPS_CONFIRMED */
+const SEEN_AND_ASSURED = 14;
+const SEEN_REPLY = 2;
+const DST_NAT = 32;
+/** The kernel replaces it by its own with the next packet. */
+const TIMEOUT_SECONDS = 3_600;
+
+const ANSWER_AT = 3_072;
+/** The kernel fills no more than this at a time. */
+const ANSWER_BYTES = 32_768;
+/** 64 MB of connections. Kernels before 5.15 list the answered ones too. */
+const LIST_READS_MAX = 2_048;
+
+export interface End {
+  readonly address: string;
+  readonly port: number;
+}
+
+export interface ForgottenConnection {
+  readonly from: End;
+  /** As its program dialled it. */
+  readonly to: End;
+  /** Undefined: it goes there. */
+  readonly redirectedTo: End | undefined;
+  /** As who it is seen there; undefined: as `from`. */
+  readonly seenFrom?: End | undefined;
+}
+
+interface Opened {
+  readonly libc: Libc;
+  readonly arena: Arena;
+  readonly fd: number;
+}
+
+/** An entry of conntrack's list. */
+interface Unanswered {
+  readonly family: number;
+  readonly to: End;
+  /** Its original tuple and zone, as the kernel wrote them: what names it. */
+  readonly name: readonly number[];
+}
+
+export class ConntrackSocket {
+  #opened: Opened | undefined;
+
+  /** One that conntrack still knows stays as it is. */
+  remind({
+    from,
+    to,
+    redirectedTo,
+    seenFrom = from,
+  }: ForgottenConnection): "told" | "known" | "refused" {
+    this.#opened ??= open();
+    const attributes: Attribute[] = [
+      [TUPLE_ORIGINAL, tupleOf(from, to)],
+      [TUPLE_REPLY, tupleOf(to, from)],
+      [STATUS, word(SEEN_AND_ASSURED)],
+      [PROTOCOL_STATE, [[1, [[1, Uint8Array.of(ESTABLISHED)]]]]],
+      [TIMEOUT, word(TIMEOUT_SECONDS)],
+    ];
+    if (redirectedTo !== undefined)
+      attributes.push(
+        [REDIRECTED_TO, placeOf(redirectedTo)],
+        [REDIRECTED_FROM, placeOf(seenFrom)], // or the kernel would choose a port
+      );
+    const family = from.address.includes(":") ? AF_INET6 : AF_INET;
+    this.#send(NEW_CONNECTION, ACKNOWLEDGED | CREATE, family, attributes.flatMap(encode));
+    const code = this.#outcome();
+    return code === 0 ? "told" : code === -EEXIST ? "known" : "refused";
+  }
+
+  /** `from` and `to`: as the connection's program has them. */
+  knows({ from, to }: Pick<ForgottenConnection, "from" | "to">): boolean {
+    this.#opened ??= open();
+    const family = from.address.includes(":") ? AF_INET6 : AF_INET;
+    this.#send(GET, REQUEST, family, encode([TUPLE_ORIGINAL, tupleOf(from, to)]));
+    const { libc, arena, fd } = this.#opened;
+    const count = libc.recv(fd, arena.base + ANSWER_AT, ANSWER_BYTES, MSG_DONTWAIT);
+    return count > 0 && new DataView(arena.buffer).getUint16(ANSWER_AT + 4, true) > NLMSG_DONE;
+  }
+
+  /** The port from which a redirected connection comes: the redirect changes it where two would look the same. Undefined: it is not known. */
+  originalPort({ at, from }: { readonly at: End; readonly from: End }): number | undefined {
+    this.#opened ??= open();
+    const family = at.address.includes(":") ? AF_INET6 : AF_INET;
+    this.#send(GET, REQUEST, family, encode([TUPLE_REPLY, tupleOf(at, from)]));
+    const { libc, arena, fd } = this.#opened;
+    const count = libc.recv(fd, arena.base + ANSWER_AT, ANSWER_BYTES, MSG_DONTWAIT);
+    const entry = arena.bytes.subarray(ANSWER_AT, ANSWER_AT + Math.max(0, count));
+    const tuple = attributesIn(entry, HEADER_BYTES).get(TUPLE_ORIGINAL);
+    const ports = tuple && attributesIn(tuple).get(2);
+    const [high, low] = (ports && attributesIn(ports).get(2)) ?? [];
+    return high === undefined || low === undefined ? undefined : (high << 8) | low;
+  }
+
+  /** `at`: the end that its packets were led to; `from`: the other end, as that one sees it. */
+  forget({ at, from }: { readonly at: End; readonly from: End }): boolean {
+    this.#opened ??= open();
+    const family = at.address.includes(":") ? AF_INET6 : AF_INET;
+    this.#send(DELETE, ACKNOWLEDGED, family, encode([TUPLE_REPLY, tupleOf(at, from)]));
+    return this.#outcome() === 0;
+  }
+
+  /** A packet that nobody answered leaves an entry, by which the kernel also treats its repetitions: they would go where the first one went. `isMeant`: by
+   *  the address and port dialled. Redirected ones stay. Returns how many were forgotten. */
+  forgetUnanswered(isMeant: (to: End) => boolean): number {
+    this.#opened ??= open();
+    const unanswered: Attribute[] = [
+      [STATUS, word(0)],
+      [STATUS_MASK, word(SEEN_REPLY)],
+    ];
+    this.#send(GET, DUMP, 0, unanswered.flatMap(encode));
+    const found = this.#listed().filter(({ to }) => isMeant(to));
+    return found.filter(({ family, name }) => {
+      this.#send(DELETE, ACKNOWLEDGED, family, name);
+      return this.#outcome() === 0;
+    }).length;
+  }
+
+  #listed(): Unanswered[] {
+    const { libc, arena, fd } = this.#opened as Opened;
+    const found: Unanswered[] = [];
+    for (let reads = 0; reads < LIST_READS_MAX; reads++) {
+      const count = libc.recv(fd, arena.base + ANSWER_AT, ANSWER_BYTES, MSG_DONTWAIT);
+      if (count <= 0) return found;
+      const view = new DataView(arena.buffer, ANSWER_AT, count);
+      for (let at = 0; at + HEADER_BYTES <= count; ) {
+        const length = view.getUint32(at, true);
+        const type = view.getUint16(at + 4, true);
+        // The list's end, or the kernel's refusal.
+        if (type <= NLMSG_DONE || length < HEADER_BYTES || at + length > count) return found;
+        const one = readUnanswered(arena.bytes.subarray(ANSWER_AT + at, ANSWER_AT + at + length));
+        if (one !== undefined) found.push(one);
+        at += (length + 3) & ~3;
+      }
+    }
+    // The rest of the list would be read as the answers to later requests.
+    notOwned(fd);
+    libc.close(fd);
+    this.#opened = { libc, arena, fd: ownedByThread(openNetfilter(libc)) };
+    return found;
+  }
+
+  #send(type: number, flags: number, family: number, body: readonly number[]): void {
+    const { libc, arena, fd } = this.#opened as Opened;
+    const request = message(type, flags, family, body);
+    arena.bytes.set(request);
+    libc.send(fd, arena.base, request.length, MSG_DONTWAIT);
+  }
+
+  /** 0, or a negative errno; it is there when send() returns. */
+  #outcome(): number {
+    const { libc, arena, fd } = this.#opened as Opened;
+    const count = libc.recv(fd, arena.base + ANSWER_AT, ANSWER_BYTES, MSG_DONTWAIT);
+    return count < HEADER_BYTES ? -1 : new DataView(arena.buffer).getInt32(ANSWER_AT + 16, true);
+  }
+}
+
+function open(): Opened {
+  const libc = openLibc();
+  return {
+    libc,
+    arena: mapArena(ANSWER_AT + ANSWER_BYTES),
+    fd: ownedByThread(openNetfilter(libc)),
+  };
+}
+function tupleOf(from: End, to: End): readonly Attribute[] {
+  const [source, target] = from.address.includes(":") ? [3, 4] : [1, 2];
+  return [
+    [
+      1,
+      [
+        [source, addressBytes(from.address)],
+        [target, addressBytes(to.address)],
+      ],
+    ],
+    [
+      2,
+      [
+        [1, Uint8Array.of(TCP)],
+        [2, portOf(from)],
+        [3, portOf(to)],
+      ],
+    ],
+  ];
+}
+
+function placeOf(at: End): readonly Attribute[] {
+  const [first, last] = at.address.includes(":") ? [4, 5] : [1, 2];
+  return [
+    [first, addressBytes(at.address)],
+    [last, addressBytes(at.address)],
+    [
+      3,
+      [
+        [1, portOf(at)],
+        [2, portOf(at)],
+      ],
+    ],
+  ];
+}
+
+const portOf = ({ port }: End): Uint8Array => half(port);
+
+/** Undefined: answered, redirected, or not TCP. */
+function readUnanswered(entry: Uint8Array): Unanswered | undefined {
+  const attributes = attributesIn(entry, HEADER_BYTES);
+  const status = attributes.get(STATUS)?.[3] ?? SEEN_REPLY;
+  const tuple = attributes.get(TUPLE_ORIGINAL);
+  if ((status & (SEEN_REPLY | DST_NAT)) !== 0 || tuple === undefined) return undefined;
+  const parts = attributesIn(tuple);
+  const [ends, protocol] = [parts.get(1), parts.get(2)];
+  if (ends === undefined || protocol === undefined) return undefined;
+  const ports = attributesIn(protocol);
+  const [high = 0, low = 0] = ports.get(3) ?? [];
+  const at = attributesIn(ends);
+  const target = at.get(2) ?? at.get(4);
+  if (ports.get(1)?.[0] !== TCP || target === undefined) return undefined;
+  const zone = attributes.get(ZONE);
+  const family = target.length === 4 ? AF_INET : AF_INET6;
+  const sockaddr = new Uint8Array(SOCKADDR_BYTES);
+  sockaddr[0] = family;
+  sockaddr.set(target, family === AF_INET ? 4 : 8);
+  return {
+    family,
+    to: { address: readAddress(sockaddr, 0), port: (high << 8) | low },
+    name: [
+      ...encode([TUPLE_ORIGINAL | NESTED, tuple]),
+      ...(zone === undefined ? [] : encode([ZONE, zone])),
+    ],
+  };
+}

@@ -1,0 +1,32 @@
+import { expect, test } from "bun:test";
+import { encode, message, REQUEST, text, transaction } from "./netfilter.ts";
+import { NetfilterAside } from "./netfilter-async.ts";
+
+const ENOENT = 2;
+const INET = 1;
+const DELETE_TABLE = (10 << 8) | 2;
+/** Changes nothing: there is no such table. */
+const REFUSED = transaction(
+  message(DELETE_TABLE, REQUEST, INET, encode([1, text("ironmesh_of_no_agent")])),
+);
+const NOTHING = transaction();
+
+// Others may not ask.
+const testAsRoot = test.skipIf(process.getuid?.() !== 0);
+
+testAsRoot("tells what the kernel refuses", () => {
+  const aside = new NetfilterAside(900);
+  expect([aside.tell(REFUSED), aside.tell(NOTHING)]).toEqual([ENOENT, 0]);
+});
+
+testAsRoot("an answer that came late is not taken for that to the next messages", async () => {
+  const aside = new NetfilterAside(0);
+  const answers = new Set<number>();
+  for (let i = 0; i < 20; i++) {
+    aside.tell(REFUSED);
+    await Bun.sleep(5);
+    answers.add(aside.tell(NOTHING));
+    await Bun.sleep(5);
+  }
+  expect(answers).not.toContain(ENOENT);
+});

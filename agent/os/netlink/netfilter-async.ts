@@ -1,0 +1,87 @@
+// As NetfilterSocket, for the main thread. The kernel changes its tables for one program at a time, and one that loads a large set keeps the
+// others waiting for seconds. So a thread of libc's waits for its turn (aio(7)), and the caller for a moment only.
+import { type Arena, mapArena, openLibrary } from "../sys/ffi.ts";
+import { EAGAIN, EINPROGRESS, openLibc } from "../sys/libc.ts";
+import { firstError, MEMORY_BYTES, openNetfilter } from "./netfilter.ts";
+
+/** Usually it takes a tenth of a millisecond. */
+const WAIT_MS = 10;
+/** Libc's thread would otherwise be started again for each call. */
+const IDLE_SECONDS = 86_400;
+
+// struct aiocb begins with the descriptor.
+const BUFFER_AT = 16;
+const LENGTH_AT = 24;
+const NOTIFY_AT = 44;
+const SIGEV_NONE = 1;
+/** struct aioinit. */
+const OPTIONS_AT = 192;
+const IDLE_AT = OPTIONS_AT + 24;
+/** What aio_suspend(3) waits for: a list of one. */
+const LIST_AT = 256;
+const TIMEOUT_AT = 264;
+const MESSAGES_AT = 512;
+const ANSWERS_AT = MESSAGES_AT + MEMORY_BYTES;
+
+export class NetfilterAside {
+  /** Opened by the first message. */
+  #opened: ReturnType<typeof open> | undefined;
+  #isBegun = false;
+  readonly #waitMs: number;
+
+  constructor(waitMs = WAIT_MS) {
+    this.#waitMs = waitMs;
+  }
+
+  /** Returns 0, or the number of the first error (errno(3)). EAGAIN: these messages still wait for their turn, or were not sent because others do. */
+  tell(messages: Uint8Array): number {
+    this.#opened ??= open(this.#waitMs);
+    const { aio, fd, base, hold, answers } = this.#opened;
+    const isWaiting = (): boolean => aio.aio_error(base) === EINPROGRESS;
+    if (this.#isBegun && isWaiting()) return EAGAIN;
+    firstError(fd, base + ANSWERS_AT, answers); // to messages before, which came late
+    hold(messages);
+    this.#isBegun = aio.aio_write(base) === 0;
+    if (!this.#isBegun) return EAGAIN;
+    aio.aio_suspend(base + LIST_AT, 1, base + TIMEOUT_AT);
+    return isWaiting() ? EAGAIN : firstError(fd, base + ANSWERS_AT, answers);
+  }
+}
+
+/** Opens functions that were in librt before glibc 2.34. `library` names the file that has them. */
+export function openRealTime<S extends Record<string, string>>(signatures: S) {
+  try {
+    return { library: "libc.so.6", calls: openLibrary("libc.so.6", signatures) };
+  } catch {
+    return { library: "librt.so.1", calls: openLibrary("librt.so.1", signatures) };
+  }
+}
+
+/** Makes the arena's first 168 bytes a struct aiocb that writes to `fd`. The returned function copies what it writes to offset `messagesAt`. */
+export function describeWrite({ base, bytes, words }: Arena, fd: number, messagesAt: number) {
+  words[0] = fd;
+  words[BUFFER_AT >> 2] = base + messagesAt;
+  words[NOTIFY_AT >> 2] = SIGEV_NONE;
+  return (messages: Uint8Array): void => {
+    bytes.set(messages, messagesAt);
+    words[LENGTH_AT >> 2] = messages.length;
+  };
+}
+
+function open(waitMs: number) {
+  const { calls: aio } = openRealTime({
+    aio_init: "i32 at",
+    aio_write: "i32 at",
+    aio_error: "i32 at",
+    aio_suspend: "i32 at i32 at",
+  });
+  const arena = mapArena(ANSWERS_AT + MEMORY_BYTES);
+  const { base, words } = arena;
+  const fd = openNetfilter(openLibc());
+  const hold = describeWrite(arena, fd, MESSAGES_AT);
+  words[IDLE_AT >> 2] = IDLE_SECONDS;
+  words[LIST_AT >> 2] = base;
+  words[(TIMEOUT_AT >> 2) + 2] = waitMs * 1e6;
+  aio.aio_init(base + OPTIONS_AT);
+  return { aio, fd, base, hold, answers: words.subarray(ANSWERS_AT >> 2) };
+}

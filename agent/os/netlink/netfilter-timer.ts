@@ -1,0 +1,87 @@
+// Repeats messages to netfilter while the thread that usually sends them is late. A POSIX timer calls aio_write(3) in a thread of libc's.
+// No JavaScript runs for that, so a compile or a garbage collection cannot delay it. The timer ends with the process.
+import { mapArena, openLibrary } from "../sys/ffi.ts";
+import { openLibc } from "../sys/libc.ts";
+import { MEMORY_BYTES, openNetfilter } from "./netfilter.ts";
+import { describeWrite, openRealTime } from "./netfilter-async.ts";
+
+const CLOCK_MONOTONIC = 1;
+const SIGEV_THREAD = 2;
+const RTLD_LAZY = 1;
+
+// The arena begins with a struct aiocb.
+/** struct sigevent: the argument, the kind at byte 12, and the function at byte 16. */
+const EVENT_AT = 192;
+const TIMER_AT = 256;
+/** struct itimerspec: the interval, then the first expiry. */
+const TIMES_AT = 264;
+const NAME_AT = 320;
+const MESSAGES_AT = 512;
+
+export class NetfilterStandby {
+  /** Opened by the first message. */
+  #opened: ReturnType<typeof open> | undefined;
+  #messages: Uint8Array | undefined;
+
+  /** Sends `messages` after `afterMs`, and then every `everyMs`, until the next call. The kernel's answers are not read. */
+  arm(messages: Uint8Array, afterMs: number, everyMs: number): void {
+    this.#opened ??= open();
+    if (messages !== this.#messages) {
+      this.disarm();
+      this.#opened.hold(messages);
+      this.#messages = messages;
+    }
+    this.#opened.setTimer(afterMs, everyMs);
+  }
+
+  /** A write that has already begun can still reach the kernel. */
+  disarm(): void {
+    this.#opened?.setTimer(0, 0);
+  }
+}
+
+/** Before glibc 2.34 these were in a library of their own. */
+function openLoader() {
+  const signatures = { dlopen: "word at i32", dlsym: "word word at" };
+  try {
+    return openLibrary("libc.so.6", signatures);
+  } catch {
+    return openLibrary("libdl.so.2", signatures);
+  }
+}
+
+function open() {
+  const { library, calls } = openRealTime({
+    timer_create: "i32 i32 at at",
+    timer_settime: "i32 word i32 at at",
+  });
+  const arena = mapArena(MESSAGES_AT + MEMORY_BYTES);
+  const { base, bytes, words } = arena;
+  const longs = new BigInt64Array(arena.buffer, 0, MESSAGES_AT >> 3);
+  const named = (name: string): number => {
+    bytes.set(Buffer.from(`${name}\0`), NAME_AT);
+    return base + NAME_AT;
+  };
+  const loader = openLoader();
+  const handle = loader.dlopen(named(library), RTLD_LAZY);
+  const aioWrite = BigInt(loader.dlsym(handle, named("aio_write")));
+  const hold = describeWrite(arena, openNetfilter(openLibc()), MESSAGES_AT);
+  words[EVENT_AT >> 2] = base;
+  words[(EVENT_AT + 12) >> 2] = SIGEV_THREAD;
+  longs[(EVENT_AT + 16) >> 3] = aioWrite;
+  // Without a timer (a limit on threads or signals), only the caller sends the messages.
+  const hasTimer =
+    aioWrite !== 0n && calls.timer_create(CLOCK_MONOTONIC, base + EVENT_AT, base + TIMER_AT) === 0;
+  // glibc's ID of such a timer is a shifted address with the top bit set, which a number cannot hold.
+  const timer = longs[TIMER_AT >> 3] as unknown as number;
+  const setTime = (at: number, ms: number): void => {
+    words[at >> 2] = Math.floor(ms / 1_000);
+    words[(at + 8) >> 2] = (ms % 1_000) * 1e6;
+  };
+  const setTimer = (afterMs: number, everyMs: number): void => {
+    setTime(TIMES_AT, everyMs);
+    setTime(TIMES_AT + 16, afterMs);
+    if (hasTimer) calls.timer_settime(timer, 0, base + TIMES_AT, 0);
+  };
+  return { hold, setTimer };
+}

@@ -1,0 +1,204 @@
+// Calls that the kernel holds until the agent answers for the server (NFQUEUE; linux/netfilter/nfnetlink_queue.h). What is held is a connection's
+// first packet: its caller still waits in connect(). See agent/redirect/plan/nfqueue.ts.
+import type { HeldCall, Standing, TellStanding } from "../../base/net/pending-connect.ts";
+import { HOLD_QUEUE, REFUSED_MARK, UNREACHABLE_MARK } from "../../redirect/plan/rules.ts";
+import { ARGUMENTS_AT, type Loop, RECEIVE_AT, RECEIVE_BYTES, type Watcher } from "../loop/loop.ts";
+import { EPERM, errnoName, type Libc, MSG_DONTWAIT, SOCK_FLAGS, SOCK_RAW } from "../sys/libc.ts";
+import { type PacketEnds, readIpPacket } from "./ip-packet.ts";
+
+const AF_NETLINK = 16;
+const NETLINK_NETFILTER = 12;
+const NLM_F_REQUEST = 1;
+const NLM_F_ACK = 4;
+const NFQUEUE = 3 << 8;
+const PACKET = NFQUEUE;
+const VERDICT = NFQUEUE | 1;
+const CONFIG = NFQUEUE | 2;
+/** struct nlmsghdr and struct nfgenmsg. */
+const HEADER_BYTES = 20;
+/** Attributes of a packet's message. */
+const PACKET_HEAD = 1;
+const VERDICT_HEAD = 2;
+const MARK = 3;
+const INDEV = 5;
+const PAYLOAD = 10;
+const UID = 16;
+/** Of a configuration's. */
+const COMMAND = 1;
+const PARAMS = 2;
+const MASK = 4;
+const FLAGS = 5;
+const BIND = 1;
+const COPY_PACKET = 2;
+/** Full, or its reader too slow: packets go on as if there were no queue. */
+const FAIL_OPEN = 1;
+/** The kernel names the user of a local socket (Linux 3.14). */
+const WITH_UID = 8;
+
+const DROP = 0;
+const ACCEPT = 1;
+/** Enough for both headers. */
+const COPY_BYTES = 128;
+/** Read in one turn before others get theirs. */
+const READS_MAX = 64;
+const MESSAGE_AT = ARGUMENTS_AT + 3_072;
+/** The agent before this one has the queue until it hands over; the kernel says "not permitted" for that, too. */
+const BIND_AGAIN_MS = 250;
+const BINDS_MAX = 120;
+
+/** Dropped, a packet is repeated by its sender. */
+type JudgeForgotten = (packet: PacketEnds, tell: (isDropped: boolean) => void) => void;
+
+export class HeldCalls implements Watcher {
+  readonly #loop: Loop;
+  readonly #libc: Libc;
+  readonly #onCall: (call: HeldCall, answer: TellStanding) => void;
+  readonly #judge: JudgeForgotten;
+  readonly #fail: (code: string) => void;
+  readonly #waiting = new Set<TellStanding>();
+  #fd = -1;
+  #binds = 0;
+  #isClosed = false;
+
+  /** `judge`: of packets in the middle of a connection. `fail`: this host lets nobody read the queue; calls go on unasked. */
+  constructor(
+    loop: Loop,
+    onCall: (call: HeldCall, answer: TellStanding) => void,
+    judge: JudgeForgotten,
+    fail: (code: string) => void,
+  ) {
+    this.#loop = loop;
+    this.#libc = loop.libc;
+    this.#onCall = onCall;
+    this.#judge = judge;
+    this.#fail = fail;
+    this.#open();
+  }
+
+  #open(): void {
+    if (this.#isClosed) return;
+    const fd = this.#libc.socket(AF_NETLINK, SOCK_RAW | SOCK_FLAGS, NETLINK_NETFILTER);
+    const error = fd < 0 ? this.#loop.errno() : this.#bind(fd);
+    if (error === 0) {
+      this.#fd = fd;
+      this.#loop.watch(fd, this, "level");
+      return;
+    }
+    if (fd >= 0) this.#libc.close(fd);
+    if (error === EPERM && ++this.#binds < BINDS_MAX)
+      this.#loop.wheel.after(BIND_AGAIN_MS, () => this.#open());
+    else this.#fail(errnoName(error));
+  }
+
+  /** An errno; 0: the queue is ours. */
+  #bind(fd: number): number {
+    const error = this.#ask(fd, [[COMMAND, [BIND << 24]]]);
+    if (error !== 0) return error;
+    // struct nfqnl_msg_config_params is packed: 4 bytes and 1.
+    return this.#ask(fd, [
+      [PARAMS, [COPY_BYTES, COPY_PACKET << 24], 5],
+      [MASK, [FAIL_OPEN | WITH_UID]],
+      [FLAGS, [FAIL_OPEN | WITH_UID]],
+    ]);
+  }
+
+  #ask(fd: number, attributes: readonly Attribute[]): number {
+    this.#send(fd, CONFIG, NLM_F_REQUEST | NLM_F_ACK, attributes);
+    const { base, words } = this.#loop.arena;
+    const count = this.#libc.recv(fd, base + RECEIVE_AT, RECEIVE_BYTES, MSG_DONTWAIT);
+    return count < HEADER_BYTES ? this.#loop.errno() : -(words[(RECEIVE_AT + 16) >> 2] as number);
+  }
+
+  #send(fd: number, type: number, flags: number, attributes: readonly Attribute[]): void {
+    const view = this.#view;
+    let at = MESSAGE_AT + HEADER_BYTES;
+    for (const [name, values, bytes = values.length * 4] of attributes) {
+      view.setUint16(at, 4 + bytes, true);
+      view.setUint16(at + 2, name, true);
+      values.forEach((value, i) => {
+        view.setUint32(at + 4 + 4 * i, value);
+      });
+      at += 4 + values.length * 4;
+    }
+    view.setUint32(MESSAGE_AT, at - MESSAGE_AT, true);
+    view.setUint16(MESSAGE_AT + 4, type, true);
+    view.setUint16(MESSAGE_AT + 6, flags, true);
+    view.setUint32(MESSAGE_AT + 8, 0);
+    view.setUint32(MESSAGE_AT + 12, 0);
+    view.setUint32(MESSAGE_AT + 16, HOLD_QUEUE);
+    this.#libc.send(fd, this.#loop.at(MESSAGE_AT), at - MESSAGE_AT, MSG_DONTWAIT);
+  }
+
+  #lazyView: DataView | undefined;
+  get #view(): DataView {
+    this.#lazyView ??= new DataView(this.#loop.arena.buffer);
+    return this.#lazyView;
+  }
+
+  onReady(): void {
+    const { base } = this.#loop.arena;
+    for (let reads = 0; reads < READS_MAX && !this.#isClosed; reads++) {
+      const count = this.#libc.recv(this.#fd, base + RECEIVE_AT, RECEIVE_BYTES, MSG_DONTWAIT);
+      if (count <= 0) return;
+      this.#read(RECEIVE_AT + count);
+    }
+  }
+
+  #read(end: number): void {
+    const view = this.#view;
+    if (view.getUint16(RECEIVE_AT + 4, true) !== PACKET) return;
+    let id: number | undefined;
+    let isLocal = true;
+    let uid: number | undefined;
+    let packet: PacketEnds | undefined;
+    for (let at = RECEIVE_AT + HEADER_BYTES; at + 4 <= end; ) {
+      const length = view.getUint16(at, true);
+      const type = view.getUint16(at + 2, true);
+      if (length < 4) break;
+      if (type === PACKET_HEAD) id = view.getUint32(at + 4);
+      else if (type === INDEV) isLocal = false;
+      else if (type === UID) uid = view.getUint32(at + 4);
+      else if (type === PAYLOAD)
+        packet = readIpPacket(this.#loop.arena.bytes.subarray(at + 4, at + length));
+      at += (length + 3) & ~3;
+    }
+    if (id !== undefined) this.#take(id, packet, { isLocal, uid: isLocal ? uid : undefined });
+  }
+
+  #take(id: number, packet: PacketEnds | undefined, caller: Omit<HeldCall, "from" | "to">): void {
+    if (packet?.isFirst === false)
+      this.#judge(packet, (isDropped) => this.#decide(id, isDropped ? "silent" : "up"));
+    else this.#hold(id, packet && { from: packet.from, to: packet.to, ...caller });
+  }
+
+  #hold(id: number, call: HeldCall | undefined): void {
+    const answer = (standing: Standing): void => {
+      if (this.#waiting.delete(answer)) this.#decide(id, standing);
+    };
+    this.#waiting.add(answer);
+    if (call === undefined) answer("up");
+    else this.#onCall(call, answer);
+  }
+
+  #decide(id: number, standing: Standing): void {
+    if (this.#isClosed) return; // the kernel has dropped what waited
+    const verdict = standing === "silent" ? DROP : ACCEPT;
+    const mark =
+      standing === "refused" ? REFUSED_MARK : standing === "unreachable" ? UNREACHABLE_MARK : 0;
+    this.#send(this.#fd, VERDICT, NLM_F_REQUEST, [
+      [VERDICT_HEAD, [verdict, id]],
+      ...(mark === 0 ? [] : [[MARK, [mark]] as const]),
+    ]);
+  }
+
+  /** Lets all held calls go on. Later ones pass without a question, or ask the next agent. */
+  close(): void {
+    if (this.#isClosed) return;
+    for (const answer of [...this.#waiting]) answer("up");
+    this.#isClosed = true;
+    if (this.#fd >= 0) this.#loop.closeLater(this.#fd);
+  }
+}
+
+/** Its values are 32 bits each, in the network's order; `bytes`: how many of them count. */
+type Attribute = readonly [name: number, values: readonly number[], bytes?: number];

@@ -1,0 +1,160 @@
+// Reads the flags, chains, rule comments and set names of an nftables table by netlink (linux/netfilter/nf_tables.h), where the program nft would be slow.
+// To print a rule that matches a cgroup, nft searches /sys/fs/cgroup for the cgroup's id: all of it, if the cgroup is gone. With thousands of
+// cgroups a listing takes many seconds.
+import type { ChainBase } from "../../base/format/nft-listing.ts";
+import { type Arena, mapArena } from "../sys/ffi.ts";
+import { MSG_DONTWAIT, openLibc } from "../sys/libc.ts";
+import {
+  attributesIn,
+  encode,
+  HEADER_BYTES,
+  message,
+  openNetfilter,
+  REQUEST,
+  text,
+} from "./netfilter.ts";
+
+const GET_TABLES = (10 << 8) | 1;
+const GET_CHAINS = (10 << 8) | 4;
+const GET_RULES = (10 << 8) | 7;
+const GET_SETS = (10 << 8) | 10;
+const NLM_F_DUMP = 0x300;
+/** A transaction came in between, so the answers may have gaps. */
+const NLM_F_DUMP_INTR = 0x10;
+const NLMSG_ERROR = 2;
+const NLMSG_DONE = 3;
+/** In that message, behind struct nlmsghdr. */
+const ERRNO_AT = 16;
+const INET = 1;
+/** The first attribute of tables, chains, rules and sets alike. */
+const TABLE = 1;
+const TABLE_FLAGS = 2;
+const TABLE_IS_DORMANT = 1;
+const CHAIN = { name: 3, hook: 4, policy: 5, type: 7 } as const;
+const HOOK = { number: 1, priority: 2 } as const;
+/** By number (linux/netfilter.h). */
+const HOOK_NAMES = ["prerouting", "input", "forward", "output", "postrouting", "ingress"];
+const NF_DROP = 0;
+const RULE = { chain: 2, expressions: 4, userData: 7 } as const;
+const SET = { name: 2, flags: 3 } as const;
+const SET_IS_ANONYMOUS = 1;
+const SOCKET_CGROUPV2 = 3;
+const COMMENT = 0;
+
+/** The kernel makes no datagram of a dump larger than this. */
+const ANSWER_BYTES = 32_768;
+const TRIES_MAX = 5;
+
+export interface TableOutline {
+  readonly isDormant: boolean;
+  /** By chain; undefined for a chain without a hook. */
+  readonly bases: ReadonlyMap<string, ChainBase | undefined>;
+  /** Comments of each chain's rules, in order; empty for a rule without one. */
+  readonly chains: ReadonlyMap<string, readonly string[]>;
+  readonly setNames: readonly string[];
+}
+
+type Attributes = ReadonlyMap<number, Uint8Array>;
+
+/** Stays open: closing a netfilter socket waits for other programs' transactions. */
+let fd = -1;
+let arena: Arena | undefined;
+
+/** `table`: of family inet, in this process's network namespace. Undefined: it has no rule that matches a cgroup, or the kernel does not answer. */
+export function readCgroupTable(table: string): TableOutline | undefined {
+  const rules = dump(GET_RULES, table);
+  if (rules?.some(matchesCgroup) !== true) return undefined;
+  const [own] = dump(GET_TABLES, table) ?? [];
+  const [allChains, sets] = [dump(GET_CHAINS, table), dump(GET_SETS, table)];
+  if (own === undefined || allChains === undefined || sets === undefined) return undefined;
+  const isDormant = ((numberOf(own.get(TABLE_FLAGS)) ?? 0) & TABLE_IS_DORMANT) !== 0;
+  const bases = new Map(allChains.map((one) => [textOf(one.get(CHAIN.name)), baseOf(one)]));
+  const chains = new Map([...bases.keys()].map((name) => [name, [] as string[]]));
+  for (const rule of rules)
+    chains.get(textOf(rule.get(RULE.chain)))?.push(commentIn(rule.get(RULE.userData)));
+  const named = sets.filter((set) => ((set.get(SET.flags)?.at(-1) ?? 0) & SET_IS_ANONYMOUS) === 0);
+  return { isDormant, bases, chains, setNames: named.map((set) => textOf(set.get(SET.name))) };
+}
+
+function baseOf(chain: Attributes): ChainBase | undefined {
+  const nested = chain.get(CHAIN.hook);
+  if (nested === undefined) return undefined;
+  const hook = attributesIn(nested);
+  return {
+    type: textOf(chain.get(CHAIN.type)),
+    hook: HOOK_NAMES[numberOf(hook.get(HOOK.number)) ?? -1] ?? "unknown",
+    priority: numberOf(hook.get(HOOK.priority)) ?? Number.NaN,
+    policy: numberOf(chain.get(CHAIN.policy)) === NF_DROP ? "drop" : "accept",
+  };
+}
+
+/** Undefined: the kernel refused, or gave no whole answer. */
+export function dump(
+  type: number,
+  table: string,
+  ask = askKernel,
+): readonly Attributes[] | undefined {
+  for (let tries = 0; tries < TRIES_MAX; tries++) {
+    const answers = ask(message(type, REQUEST | NLM_F_DUMP, INET, encode([TABLE, text(table)])));
+    // What follows a refusal is the rest of an earlier dump.
+    if (answers.some((one) => one.readUInt16LE(4) === NLMSG_ERROR)) continue;
+    const last = answers.at(-1);
+    const isWhole = last?.readUInt16LE(4) === NLMSG_DONE && last.readInt32LE(ERRNO_AT) === 0;
+    if (!isWhole) return undefined;
+    if (answers.some((one) => (one.readUInt16LE(6) & NLM_F_DUMP_INTR) !== 0)) continue;
+    const all = answers.slice(0, -1).map((one) => attributesIn(one, HEADER_BYTES));
+    return all.filter((one) => textOf(one.get(TABLE)) === table); // not every kernel filters
+  }
+  return undefined;
+}
+
+/** All messages of the answer. The kernel queues each datagram of a dump within the call before it, so an empty queue is the end. */
+function askKernel(question: Buffer): readonly Buffer[] {
+  const libc = openLibc();
+  if (fd < 0) fd = openNetfilter(libc);
+  if (fd < 0) return [];
+  arena ??= mapArena(ANSWER_BYTES);
+  arena.bytes.set(question);
+  libc.send(fd, arena.base, question.length, MSG_DONTWAIT);
+  const answers: Buffer[] = [];
+  for (;;) {
+    const count = libc.recv(fd, arena.base, ANSWER_BYTES, MSG_DONTWAIT);
+    if (count <= 0) return answers;
+    const bytes = Buffer.from(arena.bytes.subarray(0, count));
+    for (let at = 0; at + HEADER_BYTES <= count; ) {
+      const length = Math.max(HEADER_BYTES, bytes.readUInt32LE(at));
+      answers.push(bytes.subarray(at, at + length));
+      at += (length + 3) & ~3;
+    }
+  }
+}
+
+/** Expressions are a list: all its attributes have one type. Each holds a name (1) and data (2), and a socket's data begins with its key (1). */
+function matchesCgroup(rule: Attributes): boolean {
+  const list = rule.get(RULE.expressions) ?? new Uint8Array();
+  for (let at = 0; at + 4 <= list.length; ) {
+    const length = Math.max(4, (list[at] as number) | ((list[at + 1] as number) << 8));
+    const expression = attributesIn(list.subarray(at + 4, at + length));
+    const data = textOf(expression.get(1)) === "socket" ? expression.get(2) : undefined;
+    if (data !== undefined && attributesIn(data).get(1)?.at(-1) === SOCKET_CGROUPV2) return true;
+    at += (length + 3) & ~3;
+  }
+  return false;
+}
+
+/** A rule's user data are entries of a type, a length and a value (libnftnl's udata.h). */
+function commentIn(data: Uint8Array = new Uint8Array()): string {
+  for (let at = 0; at + 2 <= data.length; ) {
+    const end = at + 2 + (data[at + 1] as number);
+    if (data[at] === COMMENT) return textOf(data.subarray(at + 2, end));
+    at = end;
+  }
+  return "";
+}
+
+const numberOf = (bytes: Uint8Array | undefined): number | undefined =>
+  bytes?.length === 4 ? Buffer.from(bytes).readInt32BE() : undefined;
+
+/** Without its final zero. */
+const textOf = (bytes: Uint8Array | undefined): string =>
+  Buffer.from(bytes?.subarray(0, -1) ?? []).toString();

@@ -1,0 +1,88 @@
+import { expect, test } from "bun:test";
+import { spawnSync } from "node:child_process";
+import { resolve } from "node:path";
+
+const SCRIPT = `
+import { NftSocket } from ${JSON.stringify(resolve("agent/os/netlink/nft-socket.ts"))};
+const socket = new NftSocket();
+const places = [["own", "first"], ["missing", "one"], ["own", "second"]].map(([table, name]) => ({ family: "inet", table, name }));
+console.log(JSON.stringify([socket.packets(places), socket.packets(places), socket.generation()]).replaceAll("null", "-"));
+`;
+const TABLE = `
+table inet own {
+  counter first { packets 3 bytes 9; }
+  counter second { packets 5 bytes 7; }
+}`;
+
+// In a network namespace of its own, which root alone may make.
+test.skipIf(process.getuid?.() !== 0)(
+  "several counters are read by one question, the first one too, and a missing one is told",
+  () => {
+    const run = 'nft -f - && exec "$0" -e "$1"';
+    const words = ["-n", "sh", "-c", run, process.execPath, SCRIPT];
+    const { stdout, stderr } = spawnSync("unshare", words, { input: TABLE, encoding: "utf8" });
+    expect([stdout.trim(), stderr]).toEqual(["[[3,-,5],[3,-,5],2]", ""]);
+  },
+);
+
+const FINGERPRINTS = `
+import { execSync } from "node:child_process";
+import { NftSocket } from ${JSON.stringify(resolve("agent/os/netlink/nft-socket.ts"))};
+const read = new NftSocket().fingerprint([{ family: "inet", table: "own", name: "first" }], ["one", "two"]);
+const changes = (command, own = 0) => {
+  const before = read(0);
+  execSync(command);
+  return before !== read(own);
+};
+console.log(JSON.stringify({
+  nothing: changes("true"),
+  ownTransaction: changes("nft add table inet lease", 1),
+  transaction: changes("nft add table inet other"),
+  counter: changes("nft reset counter inet own first", 0),
+  newSet: changes("ipset create two hash:ip"),
+  element: changes("ipset add two 192.0.2.1"),
+  otherSet: changes("ipset create three hash:ip"),
+}));
+`;
+
+test.skipIf(process.getuid?.() !== 0)(
+  "the fingerprint changes with others' transactions, with counters and with ipsets, and with nothing else",
+  () => {
+    const run = 'nft -f - && exec "$0" -e "$1"';
+    const words = ["-n", "sh", "-c", run, process.execPath, FINGERPRINTS];
+    const { stdout, stderr } = spawnSync("unshare", words, { input: TABLE, encoding: "utf8" });
+    expect(stderr).toBe("");
+    expect(JSON.parse(stdout)).toEqual({
+      ...{ nothing: false, ownTransaction: false, otherSet: false },
+      ...{ transaction: true, counter: true, newSet: true, element: true },
+    });
+  },
+);
+
+const STATES = `
+import { execFileSync } from "node:child_process";
+import { NftSocket } from ${JSON.stringify(resolve("agent/os/netlink/nft-socket.ts"))};
+const socket = new NftSocket();
+const after = (command) => {
+  execFileSync("nft", [command]);
+  return [socket.chainState({ family: "inet", table: "own", name: "one" }), socket.isDormant("own")];
+};
+const chain = (head) => after("add chain inet own one; delete chain inet own one; add chain inet own one { " + head + "; }");
+const first = "type filter hook input priority 0";
+const states = [first, first, "type nat hook input priority 0", "type filter hook output priority 0", "type filter hook input priority 1", first + "; policy drop"].map(chain);
+states.push(after("add rule inet own one accept"), after("add table inet own { flags dormant; }"));
+console.log(JSON.stringify(states.map(([state, isDormant]) => [states.findIndex(([other]) => other === state), isDormant])));
+`;
+
+test.skipIf(process.getuid?.() !== 0)(
+  "a chain's state changes with its type, hook, priority, policy and rules, and a dormant table is told",
+  () => {
+    const words = ["-n", "sh", "-c", 'nft -f - && exec "$0" -e "$1"', process.execPath, STATES];
+    const { stdout, stderr } = spawnSync("unshare", words, { input: TABLE, encoding: "utf8" });
+    expect(stderr).toBe("");
+    expect(JSON.parse(stdout)).toEqual([
+      ...[0, 0, 2, 3, 4, 5, 6].map((n) => [n, false]),
+      [6, true],
+    ]);
+  },
+);

@@ -1,0 +1,112 @@
+// Whose a socket of this host is and where it listens, asked of the kernel (sock_diag(7)). An owner is fit to share something out by, and for nothing else: a client
+// that has closed its socket by now has no owner any more. Who may be what is decided by the listener that the redirect chose.
+import type { OriginalDestination } from "../../base/net/net.ts";
+import { writeSockaddr } from "../loop/address.ts";
+import { ARGUMENTS_AT, type Loop } from "../loop/loop.ts";
+import { AF_INET, AF_INET6, SOCK_FLAGS, SOCK_RAW } from "../sys/libc.ts";
+
+const AF_NETLINK = 16;
+const NETLINK_SOCK_DIAG = 4;
+const SOCK_DIAG_BY_FAMILY = 20;
+const NLM_F_REQUEST = 1;
+const IPPROTO_TCP = 6;
+const IPPROTO_UDP = 17;
+/** struct nlmsghdr; struct inet_diag_req_v2 behind it, in which the struct inet_diag_sockid begins after 8 bytes. */
+const HEADER_BYTES = 16;
+const REQUEST_BYTES = 72;
+const SOCKID_AT = HEADER_BYTES + 8;
+/** Of an answer, struct inet_diag_msg behind its header. */
+const BOUND_AT = HEADER_BYTES + 8;
+const UID_AT = HEADER_BYTES + 64;
+const INODE_AT = HEADER_BYTES + 68;
+
+const LISTEN = 10;
+
+const REQUEST_AT = ARGUMENTS_AT + 1_024;
+const SOCKADDR_AT = ARGUMENTS_AT + 1_152;
+const ANSWER_AT = ARGUMENTS_AT + 2_048;
+const ANSWER_BYTES = 1_024;
+
+/** The uid behind the client's end of a connection that began at `from` and was going `to`; undefined: the kernel does not know (any more),
+ *  or the redirect changed its port on the way.
+ *  Costs four system calls. */
+export function ownerOf(
+  loop: Loop,
+  from: OriginalDestination,
+  to: OriginalDestination,
+): number | undefined {
+  if (!ask(loop, IPPROTO_TCP, from, to)) return undefined;
+  const { words } = loop.arena;
+  // Without an inode the socket is closed, and its uid says 0.
+  if (words[(ANSWER_AT + INODE_AT) >> 2] === 0) return undefined;
+  return (words[(ANSWER_AT + UID_AT) >> 2] as number) >>> 0;
+}
+
+/** Whether a TCP socket of this host has these two ends; one that listens may answer for it. Costs as much. */
+export function isConnected(
+  loop: Loop,
+  own: OriginalDestination,
+  peer: OriginalDestination,
+): boolean {
+  return (
+    ask(loop, IPPROTO_TCP, own, peer) && loop.arena.bytes[ANSWER_AT + HEADER_BYTES + 1] !== LISTEN
+  );
+}
+
+/** Whether the UDP socket that a datagram between these two ends would come to is bound to no address: it answers from whichever the kernel
+ *  then chooses. Costs as much. */
+export function listensEverywhere(
+  loop: Loop,
+  from: OriginalDestination,
+  to: OriginalDestination,
+): boolean {
+  if (!ask(loop, IPPROTO_UDP, from, to)) return false;
+  const first = (ANSWER_AT + BOUND_AT) >> 2;
+  return loop.arena.words.subarray(first, first + 4).every((word) => word === 0);
+}
+
+/** False: the kernel knows no such socket. */
+function ask(
+  loop: Loop,
+  protocol: number,
+  from: OriginalDestination,
+  to: OriginalDestination,
+): boolean {
+  const { libc, arena } = loop;
+  writeRequest(loop, protocol, from, to);
+  const fd = libc.socket(AF_NETLINK, SOCK_RAW | SOCK_FLAGS, NETLINK_SOCK_DIAG);
+  if (fd < 0) return false;
+  libc.send(fd, loop.at(REQUEST_AT), REQUEST_BYTES, 0);
+  const count = libc.recv(fd, loop.at(ANSWER_AT), ANSWER_BYTES, 0); // it answers within send()
+  libc.close(fd);
+  const type = (arena.words[(ANSWER_AT >> 2) + 1] as number) & 0xffff;
+  return count >= INODE_AT + 4 && type === SOCK_DIAG_BY_FAMILY;
+}
+
+function writeRequest(
+  loop: Loop,
+  protocol: number,
+  from: OriginalDestination,
+  to: OriginalDestination,
+): void {
+  const { bytes, words } = loop.arena;
+  const word = REQUEST_AT >> 2;
+  words.fill(0, word, word + REQUEST_BYTES / 4);
+  words[word] = REQUEST_BYTES;
+  words[word + 1] = SOCK_DIAG_BY_FAMILY | (NLM_F_REQUEST << 16);
+  bytes[REQUEST_AT + HEADER_BYTES] = from.address.includes(":") ? AF_INET6 : AF_INET;
+  bytes[REQUEST_AT + HEADER_BYTES + 1] = protocol;
+  words[word + 5] = -1; // in whatever state
+  writeEnd(loop, from, SOCKID_AT, SOCKID_AT + 4);
+  writeEnd(loop, to, SOCKID_AT + 2, SOCKID_AT + 20);
+  words.fill(-1, word + (SOCKID_AT + 40) / 4, word + (SOCKID_AT + 48) / 4); // INET_DIAG_NOCOOKIE
+}
+
+/** Port and address as they stand in a sockaddr. */
+function writeEnd(loop: Loop, end: OriginalDestination, portAt: number, addressAt: number): void {
+  const { bytes } = loop.arena;
+  const length = writeSockaddr(bytes, SOCKADDR_AT, end.address, end.port);
+  const [first, size] = length === 28 ? [SOCKADDR_AT + 8, 16] : [SOCKADDR_AT + 4, 4];
+  bytes.copyWithin(REQUEST_AT + portAt, SOCKADDR_AT + 2, SOCKADDR_AT + 4);
+  bytes.copyWithin(REQUEST_AT + addressAt, first, first + size);
+}

@@ -1,0 +1,81 @@
+import { expect, test } from "bun:test";
+import { spawnSync } from "node:child_process";
+import { mkdtempSync, openSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join, resolve } from "node:path";
+import { RUNTIME_OPTIONS } from "./runtime-options.ts";
+
+const TOP_TIER = "BUN_JSC_thresholdForFTLOptimizeAfterWarmUp";
+
+test("the runtime of an agent has the options, however it was started", () => {
+  const state = mkdtempSync(join(tmpdir(), "im-options-"));
+  // The runtime then tells what differs from its defaults, each time it starts.
+  const env = { ...process.env, BUN_JSC_dumpOptions: "1" };
+  const words = ["cli/main.ts", "agent", "--state-dir", state];
+  const { stderr } = spawnSync(process.execPath, words, { env, encoding: "utf8" });
+  rmSync(state, { recursive: true });
+  expect(stderr).toContain("this host has not joined a mesh");
+  const name = TOP_TIER.replace("BUN_JSC_", "");
+  expect(stderr).toContain(`${name}=${RUNTIME_OPTIONS[TOP_TIER]} `);
+});
+
+/** Calls it, and tells what the process then is. */
+const SCRIPT = `
+import { readFileSync, readlinkSync } from "node:fs";
+import { useRuntimeOptions } from ${JSON.stringify(resolve("agent/os/process/runtime-options.ts"))};
+useRuntimeOptions();
+const started = readFileSync("/proc/self/environ", "utf8").split("\\0");
+const kept = [3, 4, 9].map((fd) => readlinkSync("/proc/self/fd/" + fd));
+console.log(JSON.stringify({ pid: process.pid, words: process.argv.slice(2), started, env: process.env, kept }));
+`;
+
+interface Told {
+  readonly pid: number;
+  readonly words: readonly string[];
+  readonly started: readonly string[];
+  readonly env: Readonly<Record<string, string>>;
+  readonly kept: readonly string[];
+}
+
+test("a process starts anew as itself, with all that it was given, and hands no option to its children", () => {
+  const directory = mkdtempSync(join(tmpdir(), "im-options-"));
+  const script = join(directory, "script.ts");
+  writeFileSync(script, SCRIPT);
+  const env = { PATH: process.env["PATH"], MIMALLOC_PURGE_DELAY: "7", LISTEN_FDS: "2" };
+  // 9: what a script keeps open for it, a lock or its configuration.
+  const asManager = `export LISTEN_PID=$$; exec "$@" 9<${script}`;
+  const words = [process.execPath, script, "one", "", "two words"];
+  const fd = openSync(script, "r");
+  const child = spawnSync("sh", ["-c", asManager, "sh", ...words], {
+    env,
+    stdio: ["ignore", "pipe", "inherit", fd, fd],
+    encoding: "utf8",
+  });
+  rmSync(directory, { recursive: true });
+  const told = JSON.parse(child.stdout) as Told;
+  expect(told.pid).toBe(child.pid);
+  expect(told.words).toEqual(["one", "", "two words"]);
+  expect(told.kept).toEqual([script, script, script]);
+  for (const [name, value] of Object.entries({ ...RUNTIME_OPTIONS, ...env }))
+    expect(told.started).toContain(`${name}=${value}`);
+  expect(told.env).toMatchObject(env as Record<string, string>);
+  expect(Object.keys(told.env).filter((name) => /BUN_JSC|IRONMESH/.test(name))).toEqual([]);
+});
+
+test("the main thread's functions are compiled later", () => {
+  const directory = mkdtempSync(join(tmpdir(), "im-options-"));
+  const script = join(directory, "script.ts");
+  const called = `
+const called = (list) => { let sum = 0; for (const one of list) sum += one; return sum; };
+for (let i = 0; i < 150; i++) { called([1, 2, 3]); Bun.sleepSync(1); }
+`;
+  const env = { ...process.env, BUN_JSC_reportBaselineCompileTimes: "1" };
+  const compilersOf = (text: string): string => {
+    writeFileSync(script, text);
+    return spawnSync(process.execPath, [script], { env, encoding: "utf8" }).stderr;
+  };
+  const by = `import { useRuntimeOptions } from ${JSON.stringify(resolve("agent/os/process/runtime-options.ts"))};\nuseRuntimeOptions();`;
+  expect(compilersOf(called)).toContain("Optimized called#");
+  expect(compilersOf(by + called)).not.toContain("Optimized called#");
+  rmSync(directory, { recursive: true });
+});

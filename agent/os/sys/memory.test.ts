@@ -1,0 +1,205 @@
+import { describe, expect, test } from "bun:test";
+import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
+import {
+  collectGarbage,
+  collectShortLived,
+  collectWhenWorthIt,
+  collectWhileBusy,
+  giveBack,
+  MemoryTidy,
+  shrinkHeap,
+} from "./memory.ts";
+
+function world() {
+  const timers = new VirtualClock();
+  const done: string[] = [];
+  let filesKib = 0;
+  const tidy = new MemoryTidy({
+    timers,
+    shrinkHeap: () => done.push("shrink"),
+    collectGarbage: () => done.push("collect"),
+    dropCleanPages: () => done.push("drop"),
+    filePagesKib: () => filesKib,
+  });
+  return {
+    timers,
+    tidy,
+    take: () => done.splice(0),
+    touch: (kib: number) => {
+      filesKib = kib;
+    },
+  };
+}
+
+test("a while after the last change garbage is collected and pages are dropped, and once more what that itself touched", () => {
+  const w = world();
+  w.tidy.soon();
+  w.timers.pass(3_000);
+  w.tidy.soon();
+  w.timers.pass(4_000);
+  expect(w.take()).toEqual([]);
+  w.timers.pass(1_000);
+  expect(w.take()).toEqual(["shrink", "drop"]);
+  w.timers.pass(60_000);
+  expect(w.take()).toEqual(["collect", "drop"]);
+});
+
+test("a large first version is followed by two tidies", () => {
+  const w = world();
+  w.tidy.twice();
+  w.timers.pass(600_000);
+  expect(w.take().filter((one) => one !== "drop")).toEqual([
+    "shrink",
+    "collect",
+    "shrink",
+    "collect",
+  ]);
+});
+
+test("a version every ten seconds causes a tidy only every two minutes, and one after the last", () => {
+  const w = world();
+  const shrinks = (): number => w.take().filter((one) => one === "shrink").length;
+  for (let seconds = 0; seconds < 300; seconds += 10) {
+    w.tidy.afterVersion();
+    w.timers.pass(10_000);
+  }
+  expect(shrinks()).toBe(3);
+  w.timers.pass(600_000);
+  expect(shrinks()).toBe(1);
+});
+
+test("pages that pile up under load are dropped within 10 s, and not after stop()", () => {
+  const w = world();
+  w.touch(30_000);
+  w.tidy.soon();
+  w.timers.pass(60_000);
+  w.take();
+  w.touch(40_000);
+  w.timers.pass(10_000);
+  expect(w.take()).toEqual(["drop"]);
+  w.touch(20_000);
+  w.timers.pass(60_000);
+  expect(w.take()).toEqual([]);
+  w.touch(40_000);
+  w.tidy.stop();
+  w.timers.pass(60_000);
+  expect(w.take()).toEqual([]);
+});
+
+test("pages that come back at once after a drop are needed and stay", () => {
+  const w = world();
+  w.touch(30_000);
+  w.tidy.soon();
+  w.timers.pass(60_000);
+  w.take();
+  w.touch(36_000);
+  w.timers.pass(120_000);
+  expect(w.take()).toEqual(["drop"]);
+  w.touch(39_000);
+  w.timers.pass(60_000);
+  expect(w.take()).toEqual([]);
+});
+
+test("a heap that is shrunk works on, and has lost its garbage", async () => {
+  let collected = 0;
+  const gone = new FinalizationRegistry(() => collected++);
+  const make = (): void => {
+    for (let i = 0; i < 64; i++) gone.register({ i }, i);
+  };
+  make();
+  shrinkHeap();
+  // When the thread is idle, which may take a while beside other tests.
+  for (let i = 0; i < 100 && collected <= 30; i++)
+    await new Promise((resolve) => setTimeout(resolve, 50));
+  make();
+  expect(collected).toBeGreaterThan(30);
+});
+
+test("garbage is collected at once", async () => {
+  let collected = 0;
+  const gone = new FinalizationRegistry(() => collected++);
+  const make = (): void => {
+    for (let i = 0; i < 64; i++) gone.register({ i }, i);
+  };
+  make();
+  collectGarbage();
+  await new Promise((resolve) => setTimeout(resolve, 50));
+  expect(collected).toBeGreaterThan(30);
+});
+
+test("an idle thread collects after 2,000 events, and not after each of few requests", async () => {
+  let collected = 0;
+  const gone = new FinalizationRegistry(() => collected++);
+  const make = (): void => {
+    for (let i = 0; i < 64; i++) gone.register({ i }, i);
+  };
+  const loop = { events: 1_999 };
+  make();
+  collectWhenWorthIt(loop);
+  await new Promise((resolve) => setTimeout(resolve, 50));
+  expect([collected, loop.events]).toEqual([0, 1_999]);
+  loop.events++;
+  collectWhenWorthIt(loop);
+  await new Promise((resolve) => setTimeout(resolve, 50));
+  expect(collected).toBeGreaterThan(30);
+  expect(loop.events).toBe(0);
+});
+
+test("buffers of events that are over are collected when there are 4 MiB of them", () => {
+  let collected = 0;
+  const gone = new FinalizationRegistry(() => collected++);
+  const loop = { shortLivedBytes: 0 };
+  const make = (): void => {
+    for (let i = 0; i < 64; i++) gone.register(new Uint8Array(65_536), i);
+  };
+  make();
+  loop.shortLivedBytes = (4 << 20) - 1;
+  collectShortLived(loop);
+  expect(loop.shortLivedBytes).toBe((4 << 20) - 1);
+  loop.shortLivedBytes++;
+  collectShortLived(loop);
+  expect(loop.shortLivedBytes).toBe(0);
+  return new Promise<void>((resolve) => {
+    setTimeout(() => {
+      expect(collected).toBeGreaterThan(30);
+      resolve();
+    }, 50);
+  });
+});
+
+describe("a chunk that was made for one event", () => {
+  test("is free at once where it is large, whatever kind the runtime made", () => {
+    const loop = { shortLivedBytes: 0 };
+    const chunks = [new Uint8Array(32_768), Buffer.allocUnsafeSlow(500_000)];
+    for (const chunk of chunks) giveBack(chunk, loop);
+    expect(chunks.map(({ length }) => length)).toEqual([0, 0]);
+    expect(loop.shortLivedBytes).toBe(0);
+  });
+
+  test("is left to a collection where it is small, or lies in what others may use", () => {
+    const loop = { shortLivedBytes: 0 };
+    const whole = new Uint8Array(100_000).fill(7);
+    const chunks = [new Uint8Array(32_767), whole.subarray(10, 50_010)];
+    for (const chunk of chunks) giveBack(chunk, loop);
+    expect(chunks.map(({ length }) => length)).toEqual([32_767, 50_000]);
+    expect(whole[60_000]).toBe(7);
+    expect(loop.shortLivedBytes).toBe(82_767);
+  });
+});
+
+test("a thread that is never idle collects every two minutes, and one with little to do never", () => {
+  const collectionsInAnHour = (eventsPerSecond: number, isIdleAtTimes = false): number => {
+    let [nowMs, count] = [0, 0];
+    const loop = { events: 0, nowMs: () => nowMs };
+    const afterTurn = collectWhileBusy(loop, () => count++);
+    for (; nowMs < 3_600_000; nowMs += 1_000) {
+      loop.events += eventsPerSecond;
+      afterTurn();
+      if (isIdleAtTimes && nowMs % 60_000 === 0) loop.events = 0;
+    }
+    return count;
+  };
+  expect(collectionsInAnHour(100_000)).toBe(29);
+  expect(collectionsInAnHour(2)).toBe(0);
+  expect(collectionsInAnHour(1_000, true)).toBe(0);
+});

@@ -1,0 +1,137 @@
+// Parcels and counters on real sockets of the loopback.
+import { afterEach, expect, test } from "bun:test";
+import { createServer, type Socket } from "node:net";
+import {
+  type MovedRelay,
+  type MovedSide,
+  NO_BYTES,
+  socketsOf,
+} from "../../base/net/relay-state.ts";
+import { writeSockaddr } from "../loop/address.ts";
+import { endShared, readCounters, setResetByDefault } from "../loop/shared-socket.ts";
+import { hasStopJob } from "../process/unit-job.ts";
+import { mapArena } from "../sys/ffi.ts";
+import { AF_INET, openLibc, SOCK_CLOEXEC, SOCK_STREAM } from "../sys/libc.ts";
+import { Parcels } from "./fd-passing.ts";
+
+const libc = openLibc();
+const room = { arena: mapArena(8_192), at: 0 };
+const DATA_AT = 4_096;
+const F_DUPFD_CLOEXEC = 1_030;
+const parcels = new Parcels(room);
+const peers: Socket[] = [];
+afterEach(() => {
+  for (const peer of peers.splice(0)) peer.destroy();
+});
+
+/** A blocking socket of ours, and how its peer sees it end. */
+async function pair() {
+  const server = createServer({ allowHalfOpen: true });
+  await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
+  const accepted = new Promise<Socket>((resolve) => server.once("connection", resolve));
+  const fd = libc.socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
+  const { port } = server.address() as { port: number };
+  libc.connect(fd, room.arena.base, writeSockaddr(room.arena.bytes, 0, "127.0.0.1", port));
+  const peer = await accepted;
+  server.close();
+  peers.push(peer.resume());
+  const end = new Promise<string>((resolve) => {
+    peer.once("end", () => resolve("in order")).once("error", () => resolve("reset"));
+  });
+  return { fd, peer, end };
+}
+const read = (fd: number, bytes: number): number =>
+  libc.recv(fd, room.arena.base + DATA_AT, bytes, 0);
+const write = (fd: number, bytes: number): number =>
+  libc.send(fd, room.arena.base + DATA_AT, bytes, 0);
+
+function sideOf(fd: number, isKept = false): MovedSide {
+  const counters = isKept ? readCounters(room, fd) : undefined;
+  const end = { is: "socket", fd, peerAddress: "127.0.0.1", peerPort: 1, counters } as const;
+  return { end, unsent: NO_BYTES, unread: NO_BYTES, sentBytes: 0 };
+}
+const relayOf = (down: MovedSide, up: MovedSide): MovedRelay => ({
+  down,
+  up,
+  ageMs: 5,
+  idleMs: 0,
+  facts: { is: "test" },
+});
+const store = (relay: MovedRelay): number => parcels.store([relay], { tell: () => true }) ?? -1;
+
+test("the kernel counts what was read and written, not what waits, and not the peer's FIN", async () => {
+  const { fd, peer } = await pair();
+  const before = readCounters(room, fd) ?? { read: 0, written: 0 };
+  await new Promise<void>((resolve) => peer.end("0123456789", resolve));
+  expect([read(fd, 4), write(fd, 7)]).toEqual([4, 7]);
+  expect(readCounters(room, fd)).toEqual({ read: before.read + 4, written: before.written + 7 });
+  expect([read(fd, 100), read(fd, 100)]).toEqual([6, 0]);
+  expect(readCounters(room, fd)).toEqual({ read: before.read + 10, written: before.written + 7 });
+  endShared(room, fd);
+  expect(readCounters(room, fd)).toBeUndefined();
+  libc.close(fd);
+});
+
+test("a mailbox passes sockets and bytes, and each end sees when the other has closed", async () => {
+  const [down, up] = [await pair(), await pair()];
+  const { reader = -1, writer = -1 } = parcels.openMailbox() ?? {};
+  const unsent = Buffer.alloc(3 << 20, "no power of two").subarray(7);
+  const sent = relayOf({ ...sideOf(down.fd), unsent }, sideOf(up.fd));
+  expect([parcels.receive(reader), parcels.send(writer, [sent])]).toEqual(["empty", "sent"]);
+  parcels.release(sent);
+  const [got] = parcels.receive(reader) as [MovedRelay];
+  expect([Buffer.compare(got.down.unsent, unsent), got.facts]).toEqual([0, sent.facts]);
+  up.peer.write("abc");
+  expect(read(socketsOf(got)[1]?.fd ?? -1, 100)).toBe(3);
+  expect(parcels.hasReader(writer)).toBe(true);
+  parcels.close(reader);
+  expect([parcels.hasReader(writer), parcels.send(writer, [got])]).toEqual([false, "failed"]);
+  parcels.reset(got);
+  parcels.close(writer);
+  expect(await Promise.all([down.end, up.end])).toEqual(["reset", "reset"]);
+});
+
+test("a stored copy neither delays an end in order nor turns the agent's death into one", async () => {
+  const [ends, dies] = [await pair(), await pair()];
+  for (const { fd } of [ends, dies]) setResetByDefault(room, fd, true);
+  const stored = store(relayOf(sideOf(ends.fd), sideOf(dies.fd)));
+  endShared(room, ends.fd);
+  for (const { fd } of [ends, dies]) libc.close(fd);
+  expect(await ends.end).toBe("in order");
+  parcels.discard(stored);
+  expect(await dies.end).toBe("reset");
+});
+
+test("after a kill two sockets go on only if every byte that was read was written, and only once", async () => {
+  for (const [written, outcome] of [
+    [5, { relays: 1, lost: 0 }],
+    [4, { relays: 0, lost: 1 }],
+  ] as const) {
+    const [down, up] = [await pair(), await pair()];
+    const record = relayOf(sideOf(down.fd, true), sideOf(up.fd, true));
+    const stored = [store(record), store(record)];
+    const copy = libc.fcntl(stored[0] ?? -1, F_DUPFD_CLOEXEC, 0); // the manager's
+    down.peer.write("12345678");
+    expect([read(down.fd, 5), write(up.fd, written)]).toEqual([5, written]);
+    parcels.release(record);
+    const { relays, lost } = parcels.recover(stored);
+    expect({ relays: relays.length, lost }).toEqual(outcome);
+    for (const relay of relays) {
+      expect([relay.up.sentBytes, read(socketsOf(relay)[0]?.fd ?? -1, 100)]).toEqual([5, 3]);
+      parcels.reset(relay);
+    }
+    expect(await up.end).toBe("reset");
+    libc.close(copy);
+  }
+});
+
+test("a stop job of the agent's own unit is no restart", () => {
+  const cgroup = "0::/system.slice/ironmesh-agent.service\n";
+  const jobs = (type: string): string =>
+    `12 other.service stop running\n 7 ironmesh-agent.service ${type} running\n`;
+  expect([jobs("stop"), jobs("restart"), ""].map((text) => hasStopJob(text, cgroup))).toEqual([
+    true,
+    false,
+    false,
+  ]);
+});

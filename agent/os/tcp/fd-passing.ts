@@ -1,0 +1,263 @@
+// Relays on their way to another process. A parcel is one message of a unix socket pair (SCM_RIGHTS, unix(7)): an anonymous file with the
+// records, then the relays' sockets. The pair has no name, so only a process that was given one end can read it. Nothing reaches a disk.
+import { fstatSync, readSync, writeSync } from "node:fs";
+import {
+  catchUp,
+  type MovedRelay,
+  type MovedSide,
+  mapSockets,
+  socketsOf,
+} from "../../base/net/relay-state.ts";
+import { moreLibc, type Room, readCounters, resetShared } from "../loop/shared-socket.ts";
+import type { Notifier } from "../process/sd-notify.ts";
+import { errnoReader, mapArena } from "../sys/ffi.ts";
+import {
+  AF_UNIX,
+  EAGAIN,
+  EPOLL_CTL_ADD,
+  EPOLLET,
+  MSG_DONTWAIT,
+  MSG_NOSIGNAL,
+  openLibc,
+  SCM_RIGHTS,
+  SHUT_RD,
+  SOCK_DGRAM,
+  SOCK_FLAGS,
+  SOL_SOCKET,
+} from "../sys/libc.ts";
+import { endListener } from "./listening-socket.ts";
+
+/** Name of a parcel in the service manager's store. */
+export const STORED_PARCEL = "relays";
+/** Of the records. A process resets the sockets of a format that it does not know. */
+export const PARCEL_FORMAT = 1;
+
+const FDS_MAX = 253;
+const SOCK_SEQPACKET = 5;
+const MSG_PEEK = 2;
+const MSG_CTRUNC = 8;
+const MSG_CMSG_CLOEXEC = 0x4000_0000;
+const MFD_CLOEXEC = 1;
+// In the room: msghdr, iovec, the message's one byte, control data.
+const IOVEC_AT = 64;
+const BYTE_AT = 80;
+const CONTROL_AT = 96;
+const CONTROL_HEAD_BYTES = 16;
+
+export class Parcels {
+  readonly #libc = openLibc();
+  readonly #errno = errnoReader();
+  readonly #room: Room;
+
+  constructor(room: Room = { arena: mapArena(4_096), at: 0 }) {
+    this.#room = room;
+  }
+
+  /** A channel to a successor. Its reader sees when the writer has ended, and the other way round. */
+  openMailbox(): { readonly reader: number; readonly writer: number } | undefined {
+    return this.#pair(SOCK_SEQPACKET);
+  }
+
+  /** Gives the service manager a parcel, and returns our descriptor of it, for discard(). Undefined: it was not stored. */
+  store(relays: readonly MovedRelay[], notifier: Pick<Notifier, "tell">): number | undefined {
+    const pair = this.#pair(SOCK_DGRAM); // the manager would drop another kind when its writer closes
+    if (pair === undefined) return undefined;
+    const isSent = this.send(pair.writer, relays) === "sent";
+    this.close(pair.writer);
+    if (isSent && notifier.tell(["FDSTORE=1", `FDNAME=${STORED_PARCEL}`], pair.reader))
+      return pair.reader;
+    this.close(pair.reader);
+    return undefined;
+  }
+
+  /** Releases the parcel's copies of sockets. The manager sees the shutdown and drops its descriptor. */
+  discard(fd: number): void {
+    this.#libc.recv(fd, this.#address(BYTE_AT), 1, MSG_DONTWAIT);
+    endListener(this.#libc, fd);
+  }
+
+  /** The relays in parcels that the manager kept, and how many connections were lost because bytes were under way. */
+  recover(fds: readonly number[]): { readonly relays: MovedRelay[]; readonly lost: number } {
+    const all = fds.flatMap((fd) => {
+      const relays = this.receive(fd);
+      endListener(this.#libc, fd);
+      return typeof relays === "string" ? [] : relays;
+    });
+    const isExact = (relay: MovedRelay): boolean => socketsOf(relay)[0]?.counters === undefined;
+    const seen = new Set<bigint>();
+    const relays: MovedRelay[] = [];
+    let lost = 0;
+    // A socket may be in two parcels: the agent was killed while it replaced one, or it also wrote an exact record as it stopped.
+    for (const relay of [...all.filter(isExact), ...all.filter((one) => !isExact(one))]) {
+      const inode = fstatSync(socketsOf(relay)[0]?.fd ?? -1, { bigint: true }).ino;
+      const now = seen.has(inode) ? "ended" : isExact(relay) ? relay : this.#catchUp(relay);
+      seen.add(inode);
+      if (now === "ended") this.release(relay);
+      else if (now === "bytes_lost") {
+        this.reset(relay);
+        lost++;
+      } else relays.push(now);
+    }
+    return { relays, lost };
+  }
+
+  #catchUp(relay: MovedRelay): ReturnType<typeof catchUp> {
+    return catchUp(relay, ({ fd }) => readCounters(this.#room, fd));
+  }
+
+  /** At most 252 sockets. Our descriptors stay open. `full`: the reader is behind. */
+  send(fd: number, relays: readonly MovedRelay[]): "sent" | "full" | "failed" {
+    const sockets = relays.flatMap(socketsOf).map((socket) => socket.fd);
+    const file = this.#fileOf(piecesOf(relays));
+    if (file === undefined) return "failed";
+    const fds = [file, ...sockets];
+    this.#prepare(fds.length);
+    const head = [CONTROL_HEAD_BYTES + 4 * fds.length, 0, SOL_SOCKET, SCM_RIGHTS];
+    this.#words(CONTROL_AT).set([...head, ...fds]);
+    const sent = this.#libc.sendmsg(fd, this.#address(0), MSG_DONTWAIT | MSG_NOSIGNAL);
+    const outcome = sent > 0 ? "sent" : this.#errno() === EAGAIN ? "full" : "failed";
+    this.close(file);
+    return outcome;
+  }
+
+  /** The next parcel. One that cannot be read has no relays: its sockets are reset. */
+  receive(fd: number): MovedRelay[] | "empty" | "closed" {
+    this.#prepare(FDS_MAX);
+    const got = this.#libc.recvmsg(fd, this.#address(0), MSG_DONTWAIT | MSG_CMSG_CLOEXEC);
+    if (got <= 0) return got < 0 && this.#errno() === EAGAIN ? "empty" : "closed";
+    const isWhole = ((this.#words(0)[12] as number) & MSG_CTRUNC) === 0;
+    const control = this.#words(CONTROL_AT);
+    const count = Math.max(0, ((control[0] as number) - CONTROL_HEAD_BYTES) / 4);
+    const [file, ...sockets] = control.slice(4, 4 + count);
+    const relays = file !== undefined && isWhole ? parseParcel(file, sockets) : undefined;
+    if (file !== undefined) this.close(file);
+    if (relays === undefined) for (const socket of sockets) this.#reset(socket);
+    return relays ?? [];
+  }
+
+  /** Of a mailbox's writer. */
+  hasReader(fd: number): boolean {
+    const got = this.#libc.recv(fd, this.#address(BYTE_AT), 1, MSG_DONTWAIT | MSG_PEEK);
+    return got < 0 && this.#errno() === EAGAIN;
+  }
+
+  /** Further sends fail. Parcels that wait can still be received. */
+  refuseMore(fd: number): void {
+    this.#libc.shutdown(fd, SHUT_RD);
+  }
+
+  /** Puts the relay's sockets into a data thread's epoll, so that they are closed if that thread dies before it takes them. */
+  holdIn(epoll: number, relay: MovedRelay): void {
+    for (const { fd } of socketsOf(relay)) {
+      this.#words(0).set(process.arch === "x64" ? [EPOLLET, fd, 0] : [EPOLLET, 0, fd, 0]);
+      this.#libc.epoll_ctl(epoll, EPOLL_CTL_ADD, fd, this.#address(0));
+    }
+  }
+
+  /** Closes our descriptors of its sockets. */
+  release(relay: MovedRelay): void {
+    for (const { fd } of socketsOf(relay)) this.close(fd);
+  }
+
+  reset(relay: MovedRelay): void {
+    for (const { fd } of socketsOf(relay)) this.#reset(fd);
+  }
+
+  close(fd: number): void {
+    this.#libc.close(fd);
+  }
+
+  #reset(fd: number): void {
+    resetShared(this.#room, fd);
+    this.close(fd);
+  }
+
+  #pair(type: number): { readonly reader: number; readonly writer: number } | undefined {
+    if (moreLibc().socketpair(AF_UNIX, type | SOCK_FLAGS, 0, this.#address(0)) !== 0)
+      return undefined;
+    const [reader = -1, writer = -1] = this.#words(0);
+    return { reader, writer };
+  }
+
+  #fileOf(pieces: readonly Uint8Array[]): number | undefined {
+    this.#room.arena.bytes.set(Buffer.from(`${STORED_PARCEL}\0`), this.#room.at);
+    const file = moreLibc().memfd_create(this.#address(0), MFD_CLOEXEC);
+    if (file < 0) return undefined;
+    try {
+      for (const piece of pieces)
+        for (let at = 0; at < piece.length; ) at += writeSync(file, piece, at, piece.length - at);
+      return file;
+    } catch {
+      this.close(file); // out of memory: the caller reports it
+      return undefined;
+    }
+  }
+
+  /** struct msghdr in 64-bit words, low half first: name, namelen, iov, iovlen, control, controllen, flags. */
+  #prepare(fds: number): void {
+    const { arena, at } = this.#room;
+    const controlBytes = CONTROL_HEAD_BYTES + 8 * Math.ceil(fds / 2);
+    arena.bytes.fill(0, at, at + CONTROL_AT + controlBytes);
+    this.#words(IOVEC_AT).set([this.#address(BYTE_AT), 0, 1, 0]);
+    const header = [this.#address(IOVEC_AT), 0, 1, 0, this.#address(CONTROL_AT), 0, controlBytes];
+    this.#words(0).set(header, 4);
+  }
+
+  #address(offset: number): number {
+    return this.#room.arena.base + this.#room.at + offset;
+  }
+  #words(offset: number): Int32Array {
+    return this.#room.arena.words.subarray((this.#room.at + offset) >> 2);
+  }
+}
+
+/** The file holds the length of the JSON text (32 bits), the text, and then all bytes. The text has their lengths. */
+type WrittenSide = Omit<MovedSide, "unsent" | "unread"> & { unsent: number; unread: number };
+type Written = Omit<MovedRelay, "down" | "up"> & { down: WrittenSide; up: WrittenSide };
+const LENGTH_BYTES = 4;
+
+function piecesOf(relays: readonly MovedRelay[]): readonly Uint8Array[] {
+  const bytes: Uint8Array[] = [];
+  const side = (one: MovedSide): WrittenSide => {
+    bytes.push(one.unsent, one.unread);
+    return { ...one, unsent: one.unsent.length, unread: one.unread.length };
+  };
+  const written = relays.map(({ slots: _, ...relay }) => ({
+    ...relay,
+    down: side(relay.down),
+    up: side(relay.up),
+  }));
+  const text = Buffer.from(JSON.stringify({ format: PARCEL_FORMAT, relays: written }));
+  const length = Buffer.alloc(LENGTH_BYTES);
+  length.writeUInt32BE(text.length);
+  return [length, text, ...bytes.filter((piece) => piece.length > 0)];
+}
+
+/** Undefined: another format, or other bytes or sockets than the records name. */
+function parseParcel(file: number, sockets: readonly number[]): MovedRelay[] | undefined {
+  const { size } = fstatSync(file);
+  let offset = 0;
+  const read = (length: number): Uint8Array => {
+    if (offset + length > size) throw new Error("the file is too short");
+    const bytes = new Uint8Array(length);
+    if (length > 0) offset += readSync(file, bytes, 0, length, offset);
+    return bytes;
+  };
+  const side = (one: WrittenSide): MovedSide => ({
+    ...one,
+    unsent: read(one.unsent),
+    unread: read(one.unread),
+  });
+  try {
+    const text = Buffer.from(read(Buffer.from(read(LENGTH_BYTES)).readUInt32BE())).toString();
+    const { format, relays } = JSON.parse(text) as { format: unknown; relays: Written[] };
+    if (format !== PARCEL_FORMAT) return undefined;
+    let at = 0;
+    const own = relays
+      .map((relay) => ({ ...relay, down: side(relay.down), up: side(relay.up) }))
+      .map((relay) => mapSockets(relay, (socket) => ({ ...socket, fd: sockets[at++] ?? -1 })));
+    return at === sockets.length && offset === size ? own : undefined;
+  } catch {
+    return undefined; // written by an agent that this one does not understand
+  }
+}

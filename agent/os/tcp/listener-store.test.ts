@@ -1,0 +1,222 @@
+import { afterAll, expect, test } from "bun:test";
+import { createSocket } from "node:dgram";
+import { readFileSync } from "node:fs";
+import { connect } from "node:net";
+import { closeLeftBehind } from "../loop/leaked-fds.ts";
+import { Loop } from "../loop/loop.ts";
+import { localEnd } from "../loop/socket.ts";
+import { mapArena } from "../sys/ffi.ts";
+import { openLibc } from "../sys/libc.ts";
+import { openTransparent, UdpListener } from "../udp/udp-listener.ts";
+import { UdpListeners } from "../udp/udp-listeners.ts";
+import { endListeners, keptBy, keptConnections, keptFor } from "./listener-names.ts";
+import { ListenerStore } from "./listener-store.ts";
+import { TcpListener } from "./tcp-listener.ts";
+
+const NOTHING = { mappings: [], descriptors: [] };
+const loops: Loop[] = [];
+const newLoop = (): Loop => {
+  const loop = new Loop();
+  loops.push(loop);
+  return loop;
+};
+afterAll(() => {
+  for (const loop of loops) loop.stop();
+});
+
+const dup = (fd: number): number => {
+  const copy = openLibc().fcntl(fd, 0, 0); // F_DUPFD: what the manager holds
+  expect(copy).toBeGreaterThan(0);
+  return copy;
+};
+const store = (
+  kept: readonly { fd: number; name: string }[] = [],
+  loop = newLoop(),
+  thread = 0,
+) => ({
+  loop,
+  store: new ListenerStore({ thread, notifySocket: undefined, kept }, loop),
+});
+const listens = (port: number): number =>
+  readFileSync("/proc/self/net/tcp", "utf8").split(
+    `0100007F:${port.toString(16).toUpperCase().padStart(4, "0")} 00000000:0000 0A`,
+  ).length - 1;
+const connected = (port: number) =>
+  new Promise<{ ended: Promise<string> }>((resolve) => {
+    const client = connect(port, "127.0.0.1");
+    const ended = new Promise<string>((end) => {
+      client.on("data", (data) => end(data.toString()));
+      client.on("error", (error: NodeJS.ErrnoException) => end(error.code ?? "error"));
+    });
+    client.once("connect", () => resolve({ ended }));
+  });
+const onAccept = (answer: string) => ({
+  onAccept(stream: import("./tcp.ts").TcpStream): void {
+    stream.write(Buffer.from(answer), 0, answer.length);
+    stream.close();
+  },
+});
+
+test("who connects while the process is away waits, and is answered by the next one", async () => {
+  const first = store();
+  const fd = first.store.open("outbound", "127.0.0.1", 0);
+  const { port } = localEnd(first.loop, fd);
+  const copy = dup(fd);
+  new TcpListener(first.loop, fd, onAccept("first")).close();
+  first.loop.libc.close(fd);
+  const { ended } = await connected(port);
+  const next = store([{ fd: copy, name: "t0" }]);
+  expect(next.store.open("outbound", "127.0.0.1", port)).toBe(copy);
+  const listener = new TcpListener(next.loop, copy, onAccept("next"));
+  await next.loop.start();
+  expect(await ended).toBe("next");
+  listener.retire();
+  expect(listens(port)).toBe(0);
+});
+
+test("a workload's listener is taken up for that workload only; the rest is ended, for every copy", async () => {
+  const first = store();
+  const fd = first.store.open({ workload: "default/reviews" }, "127.0.0.1", 0);
+  const { port } = localEnd(first.loop, fd);
+  const name = "t0.730bd76c";
+  const copies = [dup(fd), dup(fd)];
+  const same = store([{ fd: dup(fd), name }]);
+  const again = same.store.open({ workload: "default/reviews" }, "127.0.0.1", port);
+  expect(localEnd(same.loop, again).port).toBe(port);
+  expect(listens(port)).toBe(1);
+  same.loop.libc.close(again);
+  first.loop.libc.close(fd);
+  const { ended } = await connected(port);
+  const next = store([{ fd: copies[0] ?? -1, name }]);
+  const other = next.store.open({ workload: "default/ratings" }, "127.0.0.1", port);
+  expect(copies).not.toContain(other);
+  next.store.retireRest("connections");
+  expect(await ended).toBe("ECONNRESET");
+  expect(listens(port)).toBe(1);
+  next.loop.libc.close(other);
+  endListeners([{ fd: copies[1] ?? -1, name }]);
+});
+
+test("what was kept for a thread that dies before it takes it up is ended with it", async () => {
+  const first = store();
+  const fd = first.store.open("inbound", "127.0.0.1", 0);
+  const { port } = localEnd(first.loop, fd);
+  const dying = store([{ fd: dup(fd), name: "t0" }]);
+  first.loop.libc.close(fd);
+  expect(listens(port)).toBe(1);
+  expect(closeLeftBehind({ descriptors: dying.loop.descriptors, belongings: NOTHING })).toBe(1);
+  expect(listens(port)).toBe(0);
+});
+
+test("kept listeners go to the thread they were kept for", () => {
+  const kept = [
+    { fd: 3, name: "t0" },
+    { fd: 4, name: "t1.12345678" },
+    { fd: 5, name: "t12" },
+    { fd: 6, name: "stranger" },
+  ];
+  expect(keptFor(1, kept).map(({ fd }) => fd)).toEqual([4]);
+  expect(keptFor(0, kept).map(({ fd }) => fd)).toEqual([3]);
+});
+
+const datagramsOf = { datagramsOf: "default/client 15101" };
+const shout = (port: number, text: string): Promise<void> => {
+  const socket = createSocket("udp4");
+  return new Promise((resolve) =>
+    socket.send(text, port, "127.0.0.1", () => {
+      socket.close();
+      resolve();
+    }),
+  );
+};
+/** Reads what comes to `fd`, and says when `count` have come. */
+function hear(loop: Loop, fd: number, count: number) {
+  const texts: string[] = [];
+  const all = Promise.withResolvers<readonly string[]>();
+  const listener = new UdpListener(loop, fd, false, {
+    onDatagram({ bytes, start, end }) {
+      texts.push(Buffer.from(bytes.slice(start, end)).toString());
+      if (texts.length === count) all.resolve(texts);
+    },
+  });
+  return { listener, all: all.promise };
+}
+
+/** As the manager notices (epoll_ctl(2), events 0: only EPOLLERR and EPOLLHUP are told). */
+function hungUp(fd: number): boolean {
+  const libc = openLibc();
+  const memory = mapArena(4_096);
+  const epoll = libc.epoll_create1(0);
+  libc.epoll_ctl(epoll, 1, fd, memory.base);
+  const events = libc.epoll_wait(epoll, memory.base, 1, 0);
+  libc.close(epoll);
+  return events === 1 && ((memory.words[0] ?? 0) & EPOLLHUP) !== 0;
+}
+const EPOLLHUP = 0x10;
+
+// CI is root; without, no socket is transparent.
+if (process.getuid?.() === 0) {
+  test("datagrams that come while the process is away wait, and are read by the next one, in their order", async () => {
+    const first = store();
+    const fd = first.store.open(datagramsOf, "127.0.0.1", 0, openTransparent);
+    const { port } = localEnd(first.loop, fd);
+    const { name } = first.store.describe(fd);
+    expect(name).toMatch(/^t0\.[0-9a-f]{8}\.udp$/);
+    const copy = dup(fd);
+    new UdpListener(first.loop, fd, false, { onDatagram() {} }).close();
+    for (const text of ["one", "two", "three"]) await shout(port, text);
+    const next = store([{ fd: copy, name }]);
+    next.store.retireRest("connections");
+    expect(next.store.open(datagramsOf, "127.0.0.1", port, openTransparent)).toBe(copy);
+    const heard = hear(next.loop, copy, 3);
+    await next.loop.start();
+    expect(await heard.all).toEqual(["one", "two", "three"]);
+    heard.listener.retire();
+  });
+
+  test("datagrams that wait for a further thread of the process before are read by the first one, which then has its socket", async () => {
+    const port = 20_000 + (process.pid % 10_000);
+    const before = store([], newLoop(), 1);
+    const fd = before.store.open({ datagramsOf: ` ${port}` }, "127.0.0.1", port, openTransparent);
+    const { name } = before.store.describe(fd);
+    const kept = [{ fd: dup(fd), name }];
+    before.loop.libc.close(fd);
+    await shout(port, "waited");
+    const next = store(keptBy(0, kept));
+    expect(keptConnections(1, kept)).toEqual([]);
+    const heard = Promise.withResolvers<string>();
+    const ports = { hostListenerPort: port, inboundPort: 0, containerPort: 0, meshPort: 0 };
+    const listeners = new UdpListeners(
+      next.loop,
+      next.store,
+      { ...ports, listensIpv6: false },
+      {
+        takeOutbound: ({ bytes, start, end }) =>
+          heard.resolve(Buffer.from(bytes.slice(start, end)).toString()),
+        takePlain() {},
+        takeContainer() {},
+        bug: heard.reject,
+      },
+    );
+    listeners.follow([]);
+    next.store.retireRest("datagrams");
+    await next.loop.start();
+    expect(await heard.promise).toBe("waited");
+    const names = listeners.sockets.map((one) => one.name);
+    expect(names).toContain(name);
+    expect(names).toContain(name.replace("t1", "t0"));
+    listeners.close();
+  });
+
+  test("a datagram socket that is taken up for nobody is ended for every copy, whose holder sees it", async () => {
+    const first = store();
+    const fd = first.store.open(datagramsOf, "127.0.0.1", 0, openTransparent);
+    const { name } = first.store.describe(fd);
+    const managers = dup(fd);
+    const next = store([{ fd: dup(fd), name }]);
+    next.store.retireRest("datagrams");
+    expect(hungUp(managers)).toBe(true);
+    first.loop.libc.close(fd);
+    first.loop.libc.close(managers);
+  });
+} else console.error("SKIPPED datagrams of kept listeners: only root opens transparent sockets");

@@ -1,0 +1,41 @@
+// Chooses the source address of a connection. A program may have bound another address than the kernel would choose, and the server
+// must see that address.
+import { isIpv6Text, isLoopback } from "../../base/net/ip-text.ts";
+import type { Loop } from "../loop/loop.ts";
+import { type DialFrom, sourceTo } from "../loop/socket.ts";
+import { isLocalAddress } from "../netlink/route.ts";
+
+/** Routes and addresses change seldom. */
+const KNOWN_FOR_MS = 1_000;
+const REMEMBERED_MAX = 1_024;
+
+export class OwnSources {
+  readonly #loop: Loop;
+  readonly #known = new Map<string, boolean>();
+  #sinceMs = Number.NEGATIVE_INFINITY;
+
+  constructor(loop: Loop) {
+    this.#loop = loop;
+  }
+
+  /** The address that a connection to `to` must bind. Undefined: none, also where `from` belongs to a container. */
+  find(from: string | undefined, to: string): DialFrom | undefined {
+    return from !== undefined && this.#mustBind(from, to) ? { address: from } : undefined;
+  }
+
+  #mustBind(from: string, to: string): boolean {
+    if (isLoopback(from) || isIpv6Text(from) !== isIpv6Text(to)) return false;
+    const nowMs = this.#loop.nowMs();
+    if (nowMs - this.#sinceMs > KNOWN_FOR_MS || this.#known.size >= REMEMBERED_MAX) {
+      this.#known.clear();
+      this.#sinceMs = nowMs;
+    }
+    const key = `${from} ${to}`;
+    let must = this.#known.get(key);
+    if (must === undefined) {
+      must = sourceTo(this.#loop, to) !== from && isLocalAddress(this.#loop, from);
+      this.#known.set(key, must);
+    }
+    return must;
+  }
+}

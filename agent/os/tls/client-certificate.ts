@@ -1,0 +1,60 @@
+// A client's certificate as a gateway passes it on: one element of x-forwarded-client-cert, as Envoy writes it for Istio's gateways
+// (SANITIZE_SET with cert, subject, uri and dns).
+import type { X509Certificate } from "node:crypto";
+import type { CertificateFacts } from "../../base/net/tls-settings.ts";
+import { isBun } from "../sys/runtime.ts";
+
+/** Of all but the certificate itself. Beyond it only the hash is told: an app that looks for a name refuses then. */
+const NAMES_CHARS_MAX = 2_048;
+
+export function describeCertificate(certificate: X509Certificate): string {
+  const hash = `Hash=${certificate.fingerprint256.replaceAll(":", "").toLowerCase()}`;
+  const pem = `Cert="${encodeURIComponent(`${certificate.toString().trimEnd()}\n`)}"`;
+  if (!isBun) return `${hash};${pem}`; // Deno does not escape names: some could be taken for others
+  const names = alternativeNames(certificate.subjectAltName);
+  const of = (kind: string) => names.flatMap(([is, name]) => (is === kind ? quoted(name) : []));
+  const uris = of("URI");
+  const told = [
+    `Subject="${distinguishedName(certificate.subject)}"`,
+    ...(uris.length === 0 ? ["URI="] : uris.map((uri) => `URI=${uri}`)),
+    ...of("DNS").map((name) => `DNS=${name}`),
+  ].join(";");
+  if (told.length > NAMES_CHARS_MAX) return hash;
+  return `${hash};${pem};${told}`;
+}
+
+export const certificateFacts = (certificate: X509Certificate): CertificateFacts => ({
+  issuer: distinguishedName(certificate.issuer),
+  serial: certificate.serialNumber.toLowerCase(),
+  sha1: certificate.fingerprint.replaceAll(":", "").toLowerCase(),
+  fromMs: Date.parse(certificate.validFrom),
+  untilMs: Date.parse(certificate.validTo),
+});
+
+/** As the runtime writes them: commas within a name are escaped. */
+function alternativeNames(text = ""): (readonly [kind: string, name: string])[] {
+  return text.split(", ").flatMap((entry) => {
+    const [, kind, name] = /^(URI|DNS):(.*)$/s.exec(entry) ?? [];
+    if (kind === undefined || name === undefined) return [];
+    return [[kind, name.startsWith('"') ? String(JSON.parse(name)) : name]];
+  });
+}
+
+/** Characters that would end the element, or the field, are quoted or stay percent-encoded. */
+function quoted(name: string): string {
+  const safe = name.replace(/[^\x20-\x7e]/gu, (char) => encodeURIComponent(char));
+  return /[,;="\\ ]/.test(safe) ? `"${safe.replace(/["\\]/g, "\\$&")}"` : safe;
+}
+
+/** RFC 2253: the last part first, bytes beyond ASCII in hexadecimal digits. The runtime has escaped the rest, a line for each part. */
+function distinguishedName(subject = ""): string {
+  const parts = subject.split("\n").reverse();
+  return parts
+    .map((part) => part.split(" + ").reverse().join("+"))
+    .join(",")
+    .replace(/[^\x20-\x7e]/gu, hexOf);
+}
+const hexOf = (char: string): string =>
+  [...Buffer.from(char)]
+    .map((byte) => `\\${byte.toString(16).padStart(2, "0").toUpperCase()}`)
+    .join("");

@@ -1,0 +1,42 @@
+// What a peer's certificate proves, from what the runtime says of it.
+import type { MeshRefusal } from "../../base/net/net.ts";
+
+/** SPIFFE certificates have no host names. */
+const ALTNAME = "ERR_TLS_CERT_ALTNAME_INVALID";
+
+/** Of the runtime's verdict on a peer's certificates; undefined: nothing is wrong that counts here. */
+export function chainRefusal(error: Error | null): MeshRefusal | undefined {
+  const code = (error as { code?: string } | null)?.code;
+  if (error === null || code === ALTNAME) return undefined;
+  if (code === "CERT_HAS_EXPIRED" || code === "CERT_NOT_YET_VALID") return "expired";
+  if (code === "ERR_SSL_PEER_DID_NOT_RETURN_A_CERTIFICATE") return "no_certificate";
+  if (
+    code?.startsWith("UNABLE_TO_") ||
+    code?.includes("SELF_SIGNED") ||
+    code?.startsWith("CERT_")
+  ) {
+    return "untrusted_issuer";
+  }
+  return code === "INVALID_CA" || code === "INVALID_PURPOSE" ? "untrusted_issuer" : "tls_error";
+}
+
+/** The SPIFFE ID of a SAN list as node prints it; undefined unless there is exactly one URI. */
+export function onlyUri(names: string | undefined): string | undefined {
+  const uris = (names ?? "").split(", ").filter((name) => name.startsWith("URI:"));
+  const only = uris.length === 1 ? uris[0]?.slice(4) : undefined;
+  return only?.startsWith("spiffe://") ? only : undefined;
+}
+
+/** The separator of names in a SAN list. Node and Bun escape it within a name, Deno does not. */
+const FORGED = /, (?:DNS|URI|IP Address|email|DirName|othername|Registered ID):/;
+
+/** `DNS:a.example.com`, `URI:spiffe://a/b` and so on. None of a certificate with a name that would read as several. */
+export function namesIn({
+  subjectAltName = "",
+  raw,
+}: {
+  readonly subjectAltName?: string | undefined;
+  readonly raw: Uint8Array;
+}): readonly string[] {
+  return FORGED.test(Buffer.from(raw).toString("latin1")) ? [] : subjectAltName.split(", ");
+}

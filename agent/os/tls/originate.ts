@@ -1,0 +1,176 @@
+// TLS to servers that are no agents, as a DestinationRule asks for it: the host's authorities or those of a file, a certificate of ours
+// where the server wants one, and no byte before its own is verified (RFC 9525: by its alternative names alone).
+
+import type { Log } from "../../base/log.ts";
+import { ipFamily } from "../../base/net/ip-text.ts";
+import {
+  type CloseReason,
+  IGNORE,
+  type OutsideTls,
+  type PlainTarget,
+  type Stream,
+  type StreamHandler,
+} from "../../base/net/net.ts";
+import { type Loop, SCRATCH_AT } from "../loop/loop.ts";
+import { connectTcp, type DialFrom, setProbes } from "../loop/socket.ts";
+import { MSG_NOSIGNAL } from "../sys/libc.ts";
+import type { OwnSources } from "../tcp/source-address.ts";
+import { TcpStream } from "../tcp/tcp.ts";
+import { type HandshakeTurns, handshakeTurns } from "./accept-queue.ts";
+import { chainRefusal, namesIn } from "./mesh-certificate.ts";
+import { TlsFiles } from "./tls-files.ts";
+import { type ConnectOptions, type TlsRuntime, tlsRuntime } from "./tls-runtime.ts";
+import { HANDLERS, type PeerCertificate, type RawSocket, TlsStream } from "./tls-stream.ts";
+
+/** A server that is dialled by TLS. */
+export type OutsideTarget = PlainTarget & { readonly tls: OutsideTls };
+
+export class OutsideDials {
+  readonly #loop: Loop;
+  readonly #runtime: TlsRuntime;
+  readonly #files: TlsFiles;
+  readonly #turns: HandshakeTurns;
+  readonly #sources: OwnSources;
+  readonly #view: Buffer;
+  readonly #targets = new WeakMap<TlsStream, OutsideTarget>();
+
+  constructor(loop: Loop, sources: OwnSources, log: Log, credentialPlaces: readonly string[]) {
+    this.#loop = loop;
+    this.#runtime = tlsRuntime(loop);
+    this.#files = new TlsFiles(loop, log, credentialPlaces);
+    this.#turns = handshakeTurns(loop);
+    this.#sources = sources;
+    this.#view = Buffer.from(loop.arena.buffer);
+  }
+
+  dial(target: OutsideTarget, handler: StreamHandler): Stream {
+    const stream = new TlsStream(this.#loop, this.#view, handler, "outside");
+    stream.peerAddress = target.address;
+    stream.peerPort = target.port;
+    const context = this.#files.contextOf(target.tls);
+    if (context === undefined) {
+      this.#loop.again({ onReady: () => stream.failDial("unusable_file") });
+      return stream;
+    }
+    this.#targets.set(stream, target);
+    const begin = (): boolean => this.#connect(stream, target, context);
+    const caller = target.source ?? "";
+    if (this.#turns.ask({ caller, handshakeSteps: 1, beginHandshake: begin })) begin();
+    return stream;
+  }
+
+  /** False: nobody wants it any more. */
+  #connect(stream: TlsStream, target: OutsideTarget, context: unknown): boolean {
+    if (stream.isGone) return false;
+    const { address, port, source, greeting } = target;
+    const from = this.#sources.find(source, address);
+    if (greeting !== undefined) {
+      this.#greet(stream, target, context, { greeting, from });
+      return true;
+    }
+    const fd = from && connectTcp(this.#loop, address, port, from);
+    const to = fd?.ok === true ? { fd: fd.value } : { hostname: address, port };
+    this.#secure(stream, target, context, to);
+    return true;
+  }
+
+  /** The server hears `greeting` in the clear, and then TLS. */
+  #greet(
+    stream: TlsStream,
+    target: OutsideTarget,
+    context: unknown,
+    { greeting, from }: { readonly greeting: Uint8Array; readonly from: DialFrom | undefined },
+  ): void {
+    const loop = this.#loop;
+    const fd = connectTcp(loop, target.address, target.port, from);
+    if (!fd.ok) {
+      loop.again({ onReady: () => stream.failDial(fd.error) });
+      return;
+    }
+    const onOpen = (): void => {
+      const own = plain.handOff();
+      loop.arena.bytes.set(greeting, SCRATCH_AT);
+      const sent = loop.libc.send(own, loop.at(SCRATCH_AT), greeting.length, MSG_NOSIGNAL);
+      if (sent === greeting.length && !stream.isGone) {
+        this.#secure(stream, target, context, { fd: own });
+        return;
+      }
+      loop.closeLater(own);
+      stream.failDial("EPIPE");
+    };
+    const onClose = (_: Stream, reason: CloseReason): void =>
+      stream.failDial(reason.is === "connect_failed" ? reason.code : "ECONNRESET");
+    const plain = new TcpStream(loop, fd.value, { ...IGNORE, onOpen, onClose }, target, true);
+  }
+
+  #secure(
+    stream: TlsStream,
+    { tls }: OutsideTarget,
+    context: unknown,
+    to: Pick<ConnectOptions, "fd" | "hostname" | "port">,
+  ): void {
+    this.#runtime
+      .connect({
+        ...to,
+        data: stream,
+        allowHalfOpen: true,
+        tls: {
+          secureContext: context,
+          serverName: isAddress(tls.serverName) ? "" : tls.serverName, // RFC 6066 3
+          ALPNProtocols: tls.alpn === undefined ? Buffer.alloc(0) : wireAlpn(tls.alpn),
+          rejectUnauthorized: false,
+        },
+        socket: this.#handlers,
+      })
+      .catch((error: { code?: string }) => stream.failDial(error.code ?? "ECONNREFUSED"));
+    this.#loop.yieldSoon();
+  }
+
+  readonly #handlers: ConnectOptions["socket"] = {
+    ...HANDLERS,
+    open: (socket) => {
+      const keepalive = this.#targets.get(socket.data)?.keepalive;
+      socket.data.opened(socket);
+      if (keepalive !== undefined) setProbes(this.#loop, socket.fd, keepalive);
+    },
+    session: () => {},
+    handshake: (socket, _isDone, error) => {
+      const stream = socket.data;
+      const target = this.#targets.get(stream);
+      if (target === undefined) return; // a second verdict
+      this.#targets.delete(stream);
+      const refusal = refusalOf(socket, error, target.tls);
+      if (refusal !== undefined) {
+        stream.failDial(refusal);
+        return;
+      }
+      stream.setOpen();
+      stream.handler.onOpen(stream);
+    },
+  };
+}
+
+/** Why nothing is sent there; undefined: it is who was meant. */
+function refusalOf(socket: RawSocket, error: Error | null, tls: OutsideTls): string | undefined {
+  const certificate = socket.getPeerX509Certificate();
+  const refusal = chainRefusal(error);
+  if (certificate === undefined) return refusal ?? "no_certificate";
+  if (tls.skipsVerification) return refusal === "tls_error" ? refusal : undefined;
+  if (refusal !== undefined) return refusal;
+  return (tls.names ?? [tls.serverName]).some((name) => isFor(certificate, name))
+    ? undefined
+    : "wrong_name";
+}
+
+function isFor(certificate: PeerCertificate, name: string): boolean {
+  if (name === "") return false;
+  if (isAddress(name)) return certificate.checkIP?.(name) !== undefined;
+  if (!name.includes("://"))
+    return certificate.checkHost?.(name, { subject: "never" }) !== undefined;
+  return namesIn(certificate).includes(`URI:${name}`);
+}
+
+const isAddress = (name: string): boolean => ipFamily(name) !== 0;
+
+const wireAlpn = (protocol: string): Buffer =>
+  Buffer.concat([Buffer.from([protocol.length]), Buffer.from(protocol)]);

@@ -1,0 +1,101 @@
+// Certificate files as operators and the config server replace them: each handshake gets a pair that fits.
+import { afterAll, expect, test } from "bun:test";
+import { mkdirSync, mkdtempSync, rmSync, utimesSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { testAuthority, testLeaf } from "../../../test/support/security/test-pki.ts";
+import { SILENT_LOG } from "../../base/log.ts";
+import type { TlsTerms } from "../../base/net/tls-settings.ts";
+import type { Loop } from "../loop/loop.ts";
+import { TlsFiles } from "./tls-files.ts";
+
+const place = mkdtempSync(join(tmpdir(), "ironmesh-tls-files-"));
+afterAll(() => rmSync(place, { recursive: true }));
+
+const terms: TlsTerms = {
+  credentials: [{ name: "shop" }],
+  minVersion: "TLSv1.2",
+  maxVersion: "TLSv1.3",
+  alpn: [],
+};
+const authority = await testAuthority();
+const leaf = () => testLeaf(authority, ["shop.example.com"]);
+
+/** What connections get after each step, a second apart. */
+function contextsAfter(...steps: readonly (() => void)[]): unknown[] {
+  return contextsFor(terms, ...steps);
+}
+function contextsFor(wanted: TlsTerms, ...steps: readonly (() => void)[]): unknown[] {
+  let nowMs = 0;
+  const files = new TlsFiles({ nowMs: () => nowMs } as Loop, SILENT_LOG, [place]);
+  return steps.map((step) => {
+    step();
+    nowMs += 1_000;
+    return files.serverContextOf(wanted);
+  });
+}
+let writtenSeconds = 0;
+/** Deno reports whole milliseconds, so two writes of a test could have the same time. */
+const write = (file: string, text: string) => (): void => {
+  mkdirSync(join(place, "shop"), { recursive: true });
+  writeFileSync(join(place, "shop", file), text);
+  utimesSync(join(place, "shop", file), ++writtenSeconds, writtenSeconds);
+};
+
+test("while a certificate is replaced and its key is not yet, the earlier pair serves", async () => {
+  const [before, after] = [await leaf(), await leaf()];
+  const [none, first, half, second, gone] = contextsAfter(
+    write("tls.crt", before.certificates.join("")),
+    write("tls.key", before.keyPem),
+    write("tls.crt", after.certificates.join("")),
+    write("tls.key", after.keyPem),
+    () => rmSync(join(place, "shop", "tls.key")),
+  );
+  expect(none).toBeUndefined();
+  expect(first).toBeDefined();
+  expect(half).toBe(first);
+  expect(second).not.toBe(first);
+  expect(gone).toBeUndefined();
+  rmSync(join(place, "shop"), { recursive: true });
+});
+
+test("key and chain may be one file", async () => {
+  const { keyPem, certificates } = await leaf();
+  const [context] = contextsAfter(write("tls.pem", keyPem + certificates.join("")));
+  expect(context).toBeDefined();
+});
+
+test("an empty list of authorities lets nobody in, and one that is being written keeps the earlier", async () => {
+  const { keyPem, certificates } = await leaf();
+  write("tls.pem", keyPem + certificates.join(""))();
+  const clients = { isRequired: true, authorities: { name: "shop" } } as const;
+  const [empty, whole, truncated, noPair] = contextsFor(
+    { ...terms, clients },
+    write("ca.crt", ""),
+    write("ca.crt", authority.pem),
+    write("ca.crt", ""),
+    write("tls.pem", ""),
+  );
+  expect(empty).toBeUndefined();
+  expect(whole).toBeDefined();
+  expect(truncated).toBe(whole);
+  expect(noPair).toBe(whole);
+});
+
+test("a credential's authorities, certificate and key hold for calls, and without them none is made", async () => {
+  const { keyPem, certificates } = await leaf();
+  let nowMs = 0;
+  const files = new TlsFiles({ nowMs: () => nowMs } as Loop, SILENT_LOG, [place]);
+  const contexts = (): boolean[] => {
+    nowMs += 1_000;
+    const all = [{ caCredential: "shop" }, { caCredential: "shop", credential: "shop" }];
+    return all.map((one) => files.contextOf(one) !== undefined);
+  };
+  expect(contexts()).toEqual([false, false]);
+  write("ca.crt", authority.pem)();
+  expect(contexts()).toEqual([true, false]);
+  write("tls.crt", certificates.join(""))();
+  write("tls.key", keyPem)();
+  expect(contexts()).toEqual([true, true]);
+  rmSync(join(place, "shop"), { recursive: true });
+});

@@ -1,0 +1,430 @@
+// Mesh TLS by node:tls over TCP sockets of our own: for Deno, whose TLS sockets have no descriptors and which takes no listening
+// socket for them. It gives what mesh-tls.ts expects of Bun (tls-runtime.ts), without resumption (no session is handed out) and without
+// exported keys. What a peer's certificate is worth is node:tls's `authorized`, which only a tls.Server tells of accepted
+// connections, and it does not tell which of several connections it means: so each handshake has a server for itself while it lasts.
+import { createPrivateKey, X509Certificate } from "node:crypto";
+import tls, { type TLSSocket } from "node:tls";
+import { networkOf } from "../../base/net/ip-text.ts";
+import { IGNORE, type Stream } from "../../base/net/net.ts";
+import { ok } from "../../base/result.ts";
+import type { Loop } from "../loop/loop.ts";
+import { connectTcp } from "../loop/socket.ts";
+import { TcpStream } from "../tcp/tcp.ts";
+import { TcpListener } from "../tcp/tcp-listener.ts";
+import { HandshakeTurns } from "./accept-queue.ts";
+import { StreamDuplex } from "./stream-duplex.ts";
+import type {
+  AcceptOptions,
+  ConnectOptions,
+  ContextParts,
+  ListenOptions,
+  RawHandlers,
+  RawListener,
+  TlsRuntime,
+} from "./tls-runtime.ts";
+import type { PeerCertificate, RawSocket, TlsStream } from "./tls-stream.ts";
+import { certificateOf, type TlsError, verdictOf } from "./tls-verdict.ts";
+
+/** Servers kept for the next handshake; each has a context of its own, which costs a millisecond to make. */
+const IDLE_SERVERS_MAX = 16;
+/** Of all callers, which take turns. */
+const HANDSHAKES_A_TURN = 2;
+/** Deno keeps a handshake that failed, about 50 KB, until its time is over: 2 minutes if none is given. */
+const HANDSHAKE_MAX_MS = 5_000;
+/** Of one write, and of what is encrypted and not sent yet: beyond this write() takes nothing. */
+const UNSENT_BYTES_MAX = 65_536;
+/** How long a connection that we ended may wait for its peer's end. */
+const END_MAX_MS = 5_000;
+
+/** Of a client that is gone before it said anything. */
+const RESET: TlsError = Object.assign(new Error("reset before TLS began"), { code: "ECONNRESET" });
+
+export class TlsOverStreams implements TlsRuntime {
+  readonly #loop: Loop;
+  readonly #turns: HandshakeTurns;
+
+  constructor(loop: Loop) {
+    this.#loop = loop;
+    this.#turns = new HandshakeTurns(loop, HANDSHAKES_A_TURN);
+  }
+
+  listen({ fd, tls: settings, socket: handlers }: ListenOptions): RawListener {
+    const idle: HandshakeServer[] = [];
+    const listener = new TcpListener(this.#loop, fd, {
+      onAccept: (stream) => {
+        const socket = new StreamSocket(this.#loop, stream, handlers);
+        handlers.open(socket);
+        const beginHandshake = (): boolean => {
+          if (socket.carrier.destroyed) return false;
+          const server = idle.pop() ?? new HandshakeServer(settings, handlers);
+          server.accept(socket, () => {
+            if (idle.length < IDLE_SERVERS_MAX) idle.push(server);
+          });
+          return true;
+        };
+        const caller = networkOf(stream.peerAddress);
+        // Clients that connect and say nothing, or reset, cost no context: 500 a second kept all others waiting.
+        socket.carrier.onFirst = () => {
+          if (this.#turns.ask({ caller, handshakeSteps: 1, beginHandshake })) beginHandshake();
+        };
+      },
+    });
+    return { port: 0, stop: () => listener.giveAway() };
+  }
+
+  connect({
+    hostname = "",
+    port = 0,
+    fd: given,
+    data,
+    tls: settings,
+    socket: handlers,
+  }: ConnectOptions) {
+    return new Promise<RawSocket>((resolve, reject) => {
+      const fd =
+        given === undefined ? connectTcp(this.#loop, hostname, port, undefined) : ok(given);
+      if (!fd.ok) {
+        reject({ code: fd.error });
+        return;
+      }
+      const connecting = {
+        onOpen: () => {
+          const socket = new StreamSocket(this.#loop, stream, handlers);
+          socket.data = data;
+          handlers.open(socket);
+          socket.dial(settings);
+          resolve(socket);
+        },
+        onData() {},
+        onWritable() {},
+        onEnd() {},
+        onClose: (_: Stream, reason: { readonly is: string; readonly code?: string }) =>
+          reject({ code: reason.code ?? "ECONNRESET" }),
+      };
+      const stream = new TcpStream(
+        this.#loop,
+        fd.value,
+        connecting,
+        { address: hostname, port },
+        true,
+      );
+    });
+  }
+}
+
+/** See acceptTls(). */
+export function acceptOver(loop: Loop, { fd, data, received, tls, socket }: AcceptOptions): void {
+  const stream = new TcpStream(
+    loop,
+    fd,
+    IGNORE,
+    { address: data.peerAddress, port: data.peerPort },
+    false,
+  );
+  const accepted = new StreamSocket(loop, stream, socket);
+  accepted.data = data;
+  socket.open(accepted);
+  accepted.carrier.push(received);
+  const { secureContext, requestCert, ALPNProtocols } = tls;
+  const server = new HandshakeServer(
+    { secureContext, requestCert, rejectUnauthorized: false, ALPNProtocols },
+    socket,
+  );
+  server.accept(accepted, () => {});
+  loop.yieldSoon();
+}
+
+/** See tls-runtime.ts. Deno takes these and passes over them, or fails at every handshake. */
+export function contextFlaw({ cert, key, crl, ciphers }: ContextParts): string | undefined {
+  if (crl !== undefined)
+    return "Deno reads no lists of revoked certificates: run this agent on Bun";
+  if (ciphers !== undefined) return "Deno chooses ciphers by itself: run this agent on Bun";
+  const keys = [key ?? []].flat();
+  const isPair = [cert ?? []].flat().every((chain, i) => {
+    const leaf = new X509Certificate(blockIn(chain, "CERTIFICATE"));
+    return leaf.checkPrivateKey(createPrivateKey(blockIn(keys[i] ?? "", "PRIVATE KEY")));
+  });
+  return isPair ? undefined : "the key is another certificate's";
+}
+
+/** The first of its kind: key and chain may be one text. */
+const blockIn = (pem: string, kind: string): string =>
+  new RegExp(`-----BEGIN [A-Z ]*${kind}-----[^-]+-----END [A-Z ]*${kind}-----`).exec(pem)?.[0] ??
+  "";
+
+/** A tls.Server that listens nowhere and sees one handshake at a time. */
+class HandshakeServer {
+  readonly #server: tls.Server;
+  #current: { readonly socket: StreamSocket; readonly whenOver: () => void } | undefined;
+
+  constructor(
+    settings: ListenOptions["tls"] | AcceptOptions["tls"],
+    handlers: RawHandlers & Partial<Pick<ListenOptions["socket"], "serverName">>,
+  ) {
+    const own =
+      "secureContext" in settings
+        ? settingsIn(settings.secureContext)
+        : {
+            key: settings.key,
+            cert: settings.cert,
+            ca: settings.ca,
+            minVersion: "TLSv1.3" as const,
+          };
+    this.#server = tls.createServer({
+      ...own,
+      requestCert: settings.requestCert,
+      rejectUnauthorized: false,
+      allowHalfOpen: true,
+      handshakeTimeout: HANDSHAKE_MAX_MS,
+      // As wire format: RFC 7301 3.1.
+      ALPNProtocols: settings.ALPNProtocols as unknown as string[],
+      SNICallback: (name, answer) => {
+        this.#current?.socket.asked(name);
+        const context = name === "" ? undefined : handlers.serverName?.(undefined, name);
+        if (context === false) answer(new Error("no such server name"));
+        else answer(null, context === undefined ? undefined : contextOf(context));
+      },
+    });
+    const { ca: roots = "" } = own;
+    this.#server.on("secureConnection", (tlsSocket: TLSSocket) =>
+      this.#over((socket) => socket.secured(tlsSocket, verdictOf(tlsSocket, roots))),
+    );
+    this.#server.on("tlsClientError", (error: TlsError) =>
+      this.#over((socket) => socket.failed(error)),
+    );
+  }
+
+  /** `whenOver`: it may see the next. A handshake that never ends keeps its server, and goes with it. */
+  accept(socket: StreamSocket, whenOver: () => void): void {
+    this.#current = { socket, whenOver };
+    this.#server.emit("connection", socket.carrier);
+  }
+
+  #over(tell: (socket: StreamSocket) => void): void {
+    const current = this.#current;
+    this.#current = undefined;
+    if (current === undefined) return; // an error after the handshake: its socket tells
+    tell(current.socket);
+    current.whenOver();
+  }
+}
+
+/** The options of a context: Deno keeps only these in it, and its tls.Server takes them one by one. */
+interface ContextSettings {
+  readonly key: string[];
+  readonly cert: string[];
+  readonly ca: string | undefined;
+  readonly minVersion: tls.SecureVersion;
+  readonly maxVersion: tls.SecureVersion;
+}
+function settingsIn(context: unknown): ContextSettings {
+  const { key, cert, ca, minVersion, maxVersion } = context as ContextSettings;
+  return { key, cert, ca, minVersion, maxVersion };
+}
+
+const contextOf = (context: unknown) => ({ context }) as unknown as tls.SecureContext;
+
+/** One connection, as Bun shows its sockets. */
+class StreamSocket implements RawSocket {
+  // Set by whoever takes `open`, before any other event.
+  declare data: TlsStream;
+  readonly carrier: StreamDuplex;
+  readonly #loop: Loop;
+  readonly #stream: TcpStream;
+  readonly #handlers: RawHandlers;
+  #tls: TLSSocket | undefined;
+  #error: TlsError | undefined;
+  #askedName = "";
+  /** write() was short: `drain` is owed. */
+  #wantsDrain = false;
+  /** Taken by Deno's TLS in this turn, and perhaps not encrypted yet. */
+  #handingOnBytes = 0;
+  #isEnding = false;
+  /** It is among the loop's leftovers: end() was called, and not all has left. */
+  #isLeftover = false;
+  #isClosed = false;
+
+  constructor(loop: Loop, stream: TcpStream, handlers: RawHandlers) {
+    this.#loop = loop;
+    this.#stream = stream;
+    this.#handlers = handlers;
+    this.carrier = new StreamDuplex(loop, stream);
+    this.carrier.on("error", (error: TlsError) => {
+      this.#error ??= error;
+    });
+    this.carrier.on("close", () => {
+      if (this.#isLeftover) this.#loop.leftovers--;
+      this.#isLeftover = false;
+      if (this.carrier.onFirst !== undefined) this.failed(this.#error ?? RESET);
+      this.#close();
+    });
+    this.carrier.onAllSent = () => this.#drained();
+  }
+
+  get fd(): number {
+    return this.#stream.fd;
+  }
+  get remoteAddress(): string {
+    return this.#stream.peerAddress;
+  }
+  get remotePort(): number {
+    return this.#stream.peerPort;
+  }
+  get alpnProtocol(): string | false | null {
+    return this.#tls?.alpnProtocol ?? null;
+  }
+  getCipher(): { readonly name: string } {
+    return { name: this.#tls?.getCipher().name ?? "" };
+  }
+  getTLSVersion(): string {
+    return this.#tls?.getProtocol() ?? "";
+  }
+
+  dial({ secureContext, serverName, ALPNProtocols }: ConnectOptions["tls"]): void {
+    const socket = tls.connect({
+      socket: this.carrier,
+      secureContext: contextOf(secureContext),
+      servername: serverName,
+      ALPNProtocols: ALPNProtocols as unknown as string[],
+      rejectUnauthorized: false,
+      // A SPIFFE certificate has no host name: mesh-tls.ts compares its URI.
+      checkServerIdentity: () => undefined,
+    });
+    const failed = (error: TlsError): void => this.failed(error);
+    socket.once("error", failed);
+    socket.once("secureConnect", () => {
+      socket.off("error", failed);
+      this.secured(socket, verdictOf(socket));
+    });
+    this.#loop.yieldSoon();
+  }
+
+  /** The handshake is over; `verdict`: what is wrong with the peer's chain. */
+  secured(socket: TLSSocket, verdict: TlsError | undefined): void {
+    if (this.#isClosed) {
+      socket.destroy();
+      return;
+    }
+    this.#tls = socket;
+    socket.on("error", (error: TlsError) => {
+      this.#error ??= error;
+      this.terminate();
+    });
+    this.#handlers.handshake(this, true, verdict ?? null);
+    if (this.#isClosed || socket.destroyed) return;
+    socket.on("end", () => this.#handlers.end(this));
+    socket.on("close", () => this.#close());
+    socket.on("data", (chunk: Uint8Array) => this.#handlers.data(this, chunk));
+    this.#loop.yieldSoon();
+  }
+
+  /** The name that the peer asks for, which a handshake that fails does not tell. */
+  asked(name: string): void {
+    this.#askedName = name;
+  }
+
+  failed(error: TlsError): void {
+    this.#error ??= error;
+    if (!this.#isClosed) this.#handlers.handshake(this, false, error);
+    this.terminate();
+  }
+
+  #close(): void {
+    if (this.#isClosed) return;
+    this.#isClosed = true;
+    this.#handlers.close(this, this.#error);
+  }
+
+  /** Deno's TLS takes all that it is given, and hands it on in a microtask of its own, whatever its carrier says. */
+  get #isFull(): boolean {
+    return this.#handingOnBytes + this.carrier.writableLength >= UNSENT_BYTES_MAX;
+  }
+
+  write(bytes: Uint8Array, start: number, length: number): number {
+    const socket = this.#tls;
+    if (socket === undefined || this.#isEnding || !socket.writable) return 0;
+    const taken = this.#isFull ? 0 : Math.min(UNSENT_BYTES_MAX, length);
+    this.#wantsDrain = taken < length;
+    if (taken === 0) return 0;
+    socket.write(Uint8Array.prototype.slice.call(bytes, start, start + taken));
+    if (this.#handingOnBytes === 0) setImmediate(this.#handedOn);
+    this.#handingOnBytes += taken;
+    this.#loop.yieldSoon();
+    return taken;
+  }
+  readonly #handedOn = (): void => {
+    this.#handingOnBytes = 0;
+    this.#drained();
+  };
+
+  #drained(): void {
+    if (this.#isClosed || this.#isFull) return;
+    if (this.#isEnding) this.#sendEnd();
+    else if (this.#wantsDrain) {
+      this.#wantsDrain = false;
+      this.#handlers.drain(this);
+    }
+  }
+
+  /** Not Deno's TLS itself, which forgets an end that comes while it is paused: what is on its way in there is still told. */
+  pause(): void {
+    this.carrier.hold();
+  }
+  resume(): void {
+    this.carrier.release();
+  }
+  setNoDelay(): void {} // our own sockets have it from the start
+
+  /** Deno's TLS loses its close_notify behind bytes that it has not handed on, so that waits until all is sent. */
+  shutdown(): void {
+    this.#isEnding = true;
+    this.#sendEnd();
+  }
+  #sendEnd(): void {
+    if (this.#handingOnBytes > 0 || this.carrier.writableLength > 0) return;
+    if (this.#tls?.writableEnded !== false) return;
+    this.#tls.end();
+    this.#loop.yieldSoon();
+  }
+  end(): void {
+    const socket = this.#tls;
+    if (socket === undefined) {
+      this.terminate();
+      return;
+    }
+    if (!this.#isLeftover && !this.#isClosed) {
+      this.#isLeftover = true;
+      this.#loop.leftovers++;
+    }
+    const limit = this.#loop.wheel.after(END_MAX_MS, () => this.terminate());
+    socket.resume(); // nobody reads what still comes
+    socket.once("finish", () => {
+      limit.cancel();
+      socket.destroy();
+      this.carrier.end(() => this.carrier.destroy());
+      this.#loop.yieldSoon();
+    });
+    this.shutdown();
+  }
+  terminate(): void {
+    this.#stream.reset();
+    this.#tls?.destroy();
+    this.carrier.destroy();
+    this.#loop.yieldSoon();
+  }
+
+  getServername(): string {
+    const name = this.#tls?.servername as unknown;
+    return typeof name === "string" ? name : this.#askedName;
+  }
+  exportKeyingMaterial(): Uint8Array {
+    throw new Error("this runtime exports no keys of a TLS session");
+  }
+  getPeerX509Certificate(): PeerCertificate | undefined {
+    return this.#tls && certificateOf(this.#tls);
+  }
+  isSessionReused(): boolean {
+    return this.#tls?.isSessionReused() ?? false;
+  }
+  setSession(): void {} // none was ever handed out
+}

@@ -1,0 +1,75 @@
+// agent/base/net/datagrams.ts on real sockets.
+import type {
+  Aead,
+  Answerer,
+  AppCall,
+  DatagramEvents,
+  DatagramNetwork,
+  DatagramSocket,
+} from "../../base/net/datagrams.ts";
+import type { OriginalDestination, Scratch, Stream } from "../../base/net/net.ts";
+import { type Loop, SCRATCH_AT, SCRATCH_BYTES } from "../loop/loop.ts";
+import { AesGcm } from "../sys/aes-gcm.ts";
+import { exportsKeys } from "../sys/runtime.ts";
+import type { AppDials } from "../tcp/transparent-dial.ts";
+import { TlsStream } from "../tls/tls-stream.ts";
+import { DatagramBatch } from "./datagram-batch.ts";
+import { RawAnswers } from "./raw-sender.ts";
+import { callApp } from "./udp-apps.ts";
+import { UdpSocket } from "./udp-socket.ts";
+
+export class OsDatagrams implements DatagramNetwork {
+  readonly scratch: Scratch;
+  readonly canSeal = exportsKeys();
+  readonly #loop: Loop;
+  readonly #batch: DatagramBatch;
+  readonly #answers: RawAnswers;
+  readonly #apps: AppDials;
+
+  constructor(loop: Loop, apps: AppDials) {
+    this.#loop = loop;
+    this.#apps = apps;
+    this.#batch = new DatagramBatch(loop);
+    this.#answers = new RawAnswers(loop);
+    // What is sent is copied to the last 64 KiB.
+    const end = SCRATCH_AT + SCRATCH_BYTES - 65_536 - 64;
+    this.scratch = { bytes: loop.arena.bytes, start: SCRATCH_AT, end };
+  }
+
+  connect(address: string, port: number, events: DatagramEvents): DatagramSocket | string {
+    return UdpSocket.open(this.#loop, this.#batch, { to: { address, port } }, events);
+  }
+
+  callApp(call: AppCall, events: DatagramEvents): DatagramSocket | string {
+    return callApp(this.#loop, this.#batch, this.#apps, call, events);
+  }
+
+  beside(
+    stream: Stream,
+    ports: { readonly from: number | undefined; readonly to: number },
+    events: DatagramEvents,
+  ): DatagramSocket | string {
+    const tls = meshStream(stream);
+    const to = { address: tls.peerAddress, port: ports.to };
+    // Each end hears only the other address of that connection.
+    const from = { address: tls.localAddress, port: ports.from ?? 0 };
+    return UdpSocket.open(this.#loop, this.#batch, { to, from, isGathered: true }, events);
+  }
+
+  exportKey(stream: Stream, label: string, bytes: number): Uint8Array {
+    return meshStream(stream).exportKey(label, bytes);
+  }
+
+  aead(key: Uint8Array): Aead {
+    return new AesGcm(key);
+  }
+
+  answerer(from: OriginalDestination, to: OriginalDestination): Answerer {
+    return this.#answers.answerer(from, to);
+  }
+}
+
+function meshStream(stream: Stream): TlsStream {
+  if (stream instanceof TlsStream) return stream;
+  throw new Error("datagrams go beside a mesh connection of its own only");
+}

@@ -1,0 +1,112 @@
+import { expect, test } from "bun:test";
+import { createSocket } from "node:dgram";
+import { connect } from "node:net";
+import { freePort } from "../../../test/support/base/free-port.ts";
+import { GossipSocket } from "./gossip-socket.ts";
+
+test("streams of an address that says nothing keep no other member's question out", async () => {
+  const port = await freePort();
+  const config = { port, hasIpv6: false, streamBytesMax: 1_000 };
+  const member = new GossipSocket(config, {
+    onDatagram() {},
+    onQuestion: (bytes) => Uint8Array.from(bytes, (byte) => byte + 1),
+  });
+  await member.listen();
+  const silent = await Promise.all(
+    Array.from({ length: 200 }, async () => {
+      const socket = connect({ host: "127.0.0.1", port, localAddress: "127.0.0.2" });
+      socket.on("error", () => {});
+      await new Promise<void>((resolve) => socket.once("connect", () => resolve()));
+      return socket;
+    }),
+  );
+  const answer = await new Promise<Uint8Array | undefined>((resolve) =>
+    member.ask("127.0.0.1", port, Uint8Array.of(1, 2, 3), resolve),
+  );
+  expect(answer).toEqual(Uint8Array.of(2, 3, 4));
+  for (const socket of silent) socket.destroy();
+  member.close();
+});
+
+test("a flood of datagrams from one address keeps no other member's out", async () => {
+  const port = await freePort();
+  const heard: number[] = [];
+  const until = Promise.withResolvers<void>();
+  const member = new GossipSocket(
+    { port, hasIpv6: false, streamBytesMax: 1_000, datagramsPerSecondMax: 100 },
+    {
+      onDatagram: ([first = 0]) => {
+        heard.push(first);
+        if (first === 2) until.resolve();
+      },
+      onQuestion: () => undefined,
+    },
+  );
+  await member.listen();
+  const flood = createSocket("udp4");
+  await new Promise<void>((resolve) => flood.bind(0, "127.0.0.2", resolve));
+  const send = (from: typeof flood, byte: number): Promise<void> =>
+    new Promise((resolve) => from.send(Uint8Array.of(byte), port, "127.0.0.1", () => resolve()));
+  for (let i = 0; i < 150; i++) await send(flood, 1);
+  const other = createSocket("udp4");
+  await send(other, 2);
+  await until.promise;
+  expect(heard.filter((one) => one === 1).length).toBeLessThanOrEqual(20); // two seconds at most
+  for (const socket of [flood, other]) socket.close();
+  member.close();
+});
+
+test("short questions with long answers use up what one address may ask, and no other's", async () => {
+  const port = await freePort();
+  const answer = new Uint8Array(1_048_576);
+  let answered = 0;
+  const member = new GossipSocket(
+    { port, hasIpv6: false, streamBytesMax: answer.length },
+    {
+      onDatagram() {},
+      onQuestion: () => {
+        answered++;
+        return answer;
+      },
+    },
+  );
+  await member.listen();
+  const ask = (localAddress: string): Promise<void> =>
+    new Promise((resolve) => {
+      const socket = connect({ host: "127.0.0.1", port, localAddress });
+      socket.on("error", () => {});
+      socket.on("close", () => resolve());
+      socket.resume().write(Uint8Array.of(0, 0, 0, 1, 7));
+    });
+  for (let i = 0; i < 20; i++) await ask("127.0.0.2");
+  expect(answered).toBeLessThan(12);
+  answered = 0;
+  await ask("127.0.0.3");
+  expect(answered).toBe(1);
+  member.close();
+});
+
+test("both families have the port, and another process is told that it is taken", async () => {
+  const port = await freePort();
+  const heard: number[] = [];
+  const config = { port, hasIpv6: true, streamBytesMax: 1_000 };
+  const member = new GossipSocket(config, {
+    onDatagram: ([first = 0]) => void heard.push(first),
+    onQuestion: () => undefined,
+  });
+  await member.listen();
+  const other = new GossipSocket(config, { onDatagram() {}, onQuestion: () => undefined });
+  expect(await other.listen().catch((error: unknown) => error)).toMatchObject({
+    code: "EADDRINUSE",
+  });
+  member.send("127.0.0.1", 9, Uint8Array.of(9)); // refused: the next ones are sent all the same
+  await Bun.sleep(20);
+  for (let i = 0; i < 3; i++) {
+    member.send("127.0.0.1", port, Uint8Array.of(4));
+    member.send("::1", port, Uint8Array.of(6));
+    await Bun.sleep(20);
+  }
+  for (let i = 0; i < 1_000 && new Set(heard).size < 2; i++) await Bun.sleep(5);
+  expect(new Set(heard)).toEqual(new Set([4, 6]));
+  member.close();
+});

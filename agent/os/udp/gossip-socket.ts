@@ -1,0 +1,226 @@
+// The gossip member's sockets, on the main thread: datagrams, and streams of one question and one answer (4 bytes of length, big
+// endian, then that many). What the bytes mean is membership/'s affair; here they are bounded in size, number and time.
+import { connect, createServer, type Server, type Socket } from "node:net";
+import { Crowd } from "../../base/fair-set.ts";
+import { type Budget, Budgets } from "../../base/keyed-rate-limiter.ts";
+import { networkOf } from "../../base/net/ip-text.ts";
+import { CannotListen } from "../loop/listen-error.ts";
+import { listenOn } from "../tcp/listening-socket.ts";
+import { type MainDatagrams, openMainDatagrams } from "./main-datagrams.ts";
+
+export interface GossipSocketEvents {
+  onDatagram(bytes: Uint8Array): void;
+  /** The answer; undefined: none is owed. */
+  onQuestion(bytes: Uint8Array): Uint8Array | undefined;
+}
+
+export interface GossipSocketConfig {
+  readonly port: number;
+  readonly hasIpv6: boolean;
+  /** Longest question or answer on a stream. */
+  readonly streamBytesMax: number;
+  /** Default DATAGRAMS_PER_SECOND_MAX. */
+  readonly datagramsPerSecondMax?: number;
+}
+
+/** Streams of others that are open at once, and of our own; one more ends the oldest of the address that has most, or is not dialled. */
+const STREAMS_MAX = 64;
+/** A stream's whole life. */
+const STREAM_MS = 3_000;
+/** Datagrams read in a second; a flood is left to the kernel's buffer, which drops it, before any is deciphered. */
+const DATAGRAMS_PER_SECOND_MAX = 20_000;
+/** Of these, what one address may send: a flood from it leaves room for the members. */
+const ADDRESS_PART = 1 / 10;
+/** KiB of questions by stream from one address, and of the answers, which may be much longer; to cipher or decipher one takes some 70 us. All of
+ *  a large pool is 300 each way, every half minute. */
+const QUESTION_KIB: Budget = { burst: 8_192, regainMs: 20 };
+
+export class GossipSocket {
+  readonly #config: GossipSocketConfig;
+  readonly #events: GossipSocketEvents;
+  /** Once it listens. */
+  readonly #udp: { [family in "4" | "6"]?: MainDatagrams } = {};
+  readonly #servers: Server[] = [];
+  readonly #own = new Set<Socket>();
+  readonly #others = new Crowd<Socket>(STREAMS_MAX);
+  #isClosed = false;
+  #second = 0;
+  #datagrams = 0;
+  /** Of the second at hand, by address. */
+  readonly #datagramsOf = new Map<string, number>();
+  readonly #questionsOf = new Budgets(QUESTION_KIB, CLOCK);
+
+  constructor(config: GossipSocketConfig, events: GossipSocketEvents) {
+    this.#config = config;
+    this.#events = events;
+  }
+
+  /** Throws CannotListen when the port is taken. */
+  async listen(): Promise<void> {
+    try {
+      await this.#bind("4", "0.0.0.0");
+      if (this.#config.hasIpv6) await this.#bind("6", "::");
+    } catch (cause) {
+      this.close();
+      throw cause;
+    }
+  }
+
+  send(address: string, port: number, bytes: Uint8Array): void {
+    const socket = address.includes(":") ? this.#udp["6"] : this.#udp["4"];
+    if (this.#isClosed || socket === undefined) return;
+    try {
+      // A datagram that the kernel does not take is lost, as datagrams may be.
+      socket.send(bytes, port, address);
+    } catch {
+      // the same, told at once: no route, or an ICMP error of an earlier one
+    }
+  }
+
+  /** Exactly one answer, perhaps undefined, not within this call. */
+  ask(
+    address: string,
+    port: number,
+    question: Uint8Array,
+    answer: (bytes: Uint8Array | undefined) => void,
+  ): void {
+    if (this.#isClosed || this.#own.size >= STREAMS_MAX) {
+      queueMicrotask(() => answer(undefined));
+      return;
+    }
+    const socket = connect({ host: address, port });
+    this.#own.add(socket);
+    let isAnswered = false;
+    const end = (bytes: Uint8Array | undefined): void => {
+      if (isAnswered) return;
+      isAnswered = true;
+      clearTimeout(timer);
+      this.#own.delete(socket);
+      socket.destroy();
+      answer(bytes);
+    };
+    const timer = setTimeout(() => end(undefined), STREAM_MS);
+    socket.on("connect", () => socket.write(framed(question)));
+    socket.on("error", () => end(undefined));
+    socket.on("close", () => end(undefined));
+    onFrame(socket, this.#config.streamBytesMax, end);
+  }
+
+  close(): void {
+    this.#isClosed = true;
+    for (const socket of Object.values(this.#udp)) socket.close();
+    for (const server of this.#servers) server.close();
+    for (const socket of this.#own) socket.destroy();
+  }
+
+  async #bind(family: "4" | "6", address: string): Promise<void> {
+    const { port } = this.#config;
+    const server = createServer((socket) => this.#serve(socket));
+    this.#servers.push(server);
+    try {
+      const udp = await openMainDatagrams({ address, port }, (bytes, from) =>
+        this.#received(bytes, from),
+      );
+      this.#udp[family] = udp;
+      if (this.#isClosed) udp.close(); // meanwhile
+      // Opened by us: Deno takes IPv4 as well, whatever it is told.
+      const fd = listenOn(address, port);
+      await listening(server, fd);
+    } catch (error) {
+      if (error instanceof CannotListen) throw error;
+      throw new CannotListen(address, port, (error as { code?: string }).code ?? String(error));
+    }
+    server.on("error", () => undefined);
+  }
+
+  #received(bytes: Uint8Array, address: string): void {
+    const second = Math.floor(performance.now() / 1_000);
+    if (second !== this.#second) {
+      this.#second = second;
+      this.#datagrams = 0;
+      this.#datagramsOf.clear();
+    }
+    const most = this.#config.datagramsPerSecondMax ?? DATAGRAMS_PER_SECOND_MAX;
+    if (this.#isClosed || this.#datagrams >= most) return;
+    const sender = networkOf(address);
+    const count = this.#datagramsOf.get(sender) ?? 0;
+    if (count >= most * ADDRESS_PART) return;
+    this.#datagramsOf.set(sender, count + 1);
+    this.#datagrams++;
+    this.#events.onDatagram(bytes);
+  }
+
+  #serve(socket: Socket): void {
+    const caller = networkOf(socket.remoteAddress ?? "");
+    const room = this.#others.makeRoom(caller, () => true);
+    if (typeof room === "object") room.ends.destroy();
+    this.#others.add(caller, socket);
+    const timer = setTimeout(() => socket.destroy(), STREAM_MS);
+    socket.on("error", () => socket.destroy());
+    socket.on("close", () => {
+      clearTimeout(timer);
+      this.#others.delete(caller, socket);
+    });
+    onFrame(socket, this.#config.streamBytesMax, (question) => {
+      const kib = 1 + Math.floor((question?.length ?? 0) / 1_024);
+      const isHeard = question !== undefined && this.#questionsOf.take(caller, kib) === 0;
+      const answer = isHeard ? this.#events.onQuestion(question) : undefined;
+      if (answer === undefined) {
+        socket.destroy();
+        return;
+      }
+      this.#questionsOf.charge(caller, Math.floor(answer.length / 1_024));
+      socket.end(framed(answer));
+    });
+  }
+}
+
+const CLOCK = { nowMs: () => performance.now() };
+const LENGTH_BYTES = 4;
+
+function framed(bytes: Uint8Array): Uint8Array {
+  const frame = new Uint8Array(LENGTH_BYTES + bytes.length);
+  new DataView(frame.buffer).setUint32(0, bytes.length);
+  frame.set(bytes, LENGTH_BYTES);
+  return frame;
+}
+
+/** Calls back once: with the frame, or with undefined when what comes is none. Memory grows with what arrived, not with what a
+ *  length announces. */
+function onFrame(
+  socket: Socket,
+  bytesMax: number,
+  take: (frame: Uint8Array | undefined) => void,
+): void {
+  let parts: Uint8Array[] = [];
+  let have = 0;
+  let isOver = false;
+  const finish = (frame: Uint8Array | undefined): void => {
+    isOver = true;
+    parts = [];
+    take(frame);
+  };
+  socket.on("data", (bytes: Uint8Array) => {
+    if (isOver) return;
+    parts.push(bytes);
+    have += bytes.length;
+    if (have < LENGTH_BYTES) return;
+    const first = parts[0] as Uint8Array;
+    if (first.length < LENGTH_BYTES) parts = [Buffer.concat(parts)];
+    const head = parts[0] as Uint8Array;
+    const length = new DataView(head.buffer, head.byteOffset, head.byteLength).getUint32(0);
+    if (length > bytesMax || have > LENGTH_BYTES + length) finish(undefined);
+    else if (have === LENGTH_BYTES + length)
+      finish(Uint8Array.prototype.slice.call(Buffer.concat(parts), LENGTH_BYTES));
+  });
+}
+
+function listening(server: Server, fd: number): Promise<void> {
+  return new Promise((resolve, reject) => {
+    server.once("error", reject);
+    server.listen({ fd }, () => {
+      server.off("error", reject);
+      resolve();
+    });
+  });
+}

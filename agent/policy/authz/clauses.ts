@@ -1,0 +1,330 @@
+// One clause of an AuthorizationPolicy against what is asked: which one fails first, or none. Enforcement (authorize.ts) asks only
+// whether one does, explanations (explain.ts) which: so what is explained is what is enforced. Nothing is allocated for the answer.
+// https://istio.io/latest/docs/reference/config/security/authorization-policy/
+import { unreachable } from "../../base/assert.ts";
+import type {
+  AuthorizationRule,
+  ConditionMatch,
+  OperationMatch,
+  Patterns,
+  SourceMatch,
+} from "../authorization-rules.ts";
+import { claimAt, claimMatches, type EndUser, isAnyPrincipal, principalText } from "../end-user.ts";
+import { type AddressBlocks, addressBlocks } from "../match/address-block.ts";
+import { comparedHost } from "../match/hosts.ts";
+import type { Caller, RequestView } from "../request-view.ts";
+import type { InboundPort } from "../snapshot.ts";
+import { clientAddress } from "./client-address.ts";
+import { accountOf, namespaceOf, principalOf, trustDomainOf } from "./identity-parts.ts";
+import {
+  type Matcher,
+  matchesAnywhere,
+  matchesExactly,
+  matchesPath,
+  matchesPattern,
+  matchesPresent,
+} from "./patterns.ts";
+
+/** What the caller reached: the app's port, and the address of this host that he dialled. */
+export interface ReachedPort {
+  readonly port: number;
+  readonly address: string;
+  /** How many proxies before the app may say where a request began. Undefined: none. */
+  readonly trustedProxies?: number | undefined;
+  readonly isUdp?: true | undefined;
+  /** Host of the service that the caller's agent called. Undefined: no agent told. */
+  readonly service?: string | undefined;
+}
+export const reachedPort = (
+  { appPort, appAddress, trustedProxies, protocol }: InboundPort,
+  address = appAddress,
+  service?: string,
+): ReachedPort => ({
+  port: appPort,
+  address,
+  ...(trustedProxies === undefined ? {} : { trustedProxies }),
+  ...(protocol === "udp" ? { isUdp: true } : {}),
+  ...(service === undefined ? {} : { service }),
+});
+
+export interface Asked {
+  readonly caller: Caller;
+  readonly destination: ReachedPort;
+  /** Undefined: an opaque connection. */
+  readonly request: RequestView | undefined;
+  /** Of the ClientHello that the app is to answer; undefined: it names none, or there is none. */
+  readonly serverName?: string | undefined;
+}
+
+export type Action = "allow" | "deny";
+export type SourceClause = keyof SourceMatch;
+export type OperationClause = keyof OperationMatch;
+export type ConditionClause = "values" | "notValues";
+/** `http`: an ALLOW rule that asks about HTTP, and an opaque connection. */
+export type RulePart = "http" | "from" | "to" | "when";
+
+/** The part of the rule that fails first; undefined: it holds. */
+export function ruleMiss(
+  rule: AuthorizationRule,
+  asked: Asked,
+  action: Action,
+): RulePart | undefined {
+  const { from, to, when } = rule;
+  if (action === "allow" && asked.request === undefined && asksHttp(rule)) return "http";
+  if (from.length > 0 && !isAnySource(from, asked)) return "from";
+  if (to.length > 0 && !isAnyOperation(to, asked)) return "to";
+  for (const condition of when) if (conditionMiss(condition, asked) !== undefined) return "when";
+  return undefined;
+}
+
+/** Istio drops a whole ALLOW rule for TCP as soon as any part of it is about HTTP. */
+const asksHttp = (rule: AuthorizationRule): boolean =>
+  asksUser(rule) ||
+  rule.to.some(
+    (o) => o.hosts ?? o.notHosts ?? o.methods ?? o.notMethods ?? o.paths ?? o.notPaths,
+  ) ||
+  rule.when.some(({ key }) => key.is === "header");
+
+/** Whether the rule hangs on a token. */
+export const asksUser = ({ from, when }: AuthorizationRule): boolean =>
+  from.some(({ requestPrincipals, notRequestPrincipals }) =>
+    Boolean(requestPrincipals ?? notRequestPrincipals),
+  ) || when.some(({ key }) => key.is === "claim" || key.is === "request.auth.principal");
+
+function isAnySource(from: readonly SourceMatch[], asked: Asked): boolean {
+  for (const source of from) if (sourceMiss(source, asked) === undefined) return true;
+  return false;
+}
+
+export function isAnyOperation(to: readonly OperationMatch[], asked: Asked): boolean {
+  for (const operation of to) if (operationMiss(operation, asked) === undefined) return true;
+  return false;
+}
+
+export const sourceMiss = (source: SourceMatch, asked: Asked): SourceClause | undefined =>
+  nameMiss(source, asked.caller) ??
+  accountMiss(source, asked.caller) ??
+  addressMiss(source, asked) ??
+  (asked.request === undefined ? undefined : userMiss(source, asked.request));
+
+/** Of an opaque connection nothing is asked: it has no token. */
+function userMiss(
+  { requestPrincipals, notRequestPrincipals }: SourceMatch,
+  { user }: RequestView,
+): SourceClause | undefined {
+  if (requestPrincipals !== undefined && !isAnyPrincipal(requestPrincipals, user))
+    return "requestPrincipals";
+  return notRequestPrincipals !== undefined && isAnyPrincipal(notRequestPrincipals, user)
+    ? "notRequestPrincipals"
+    : undefined;
+}
+
+function nameMiss(source: SourceMatch, { identity }: Caller): SourceClause | undefined {
+  const { principals, notPrincipals, namespaces, notNamespaces } = source;
+  if (principals !== undefined || notPrincipals !== undefined) {
+    const principal = principalOf(identity);
+    if (!isAnyOf(principals, principal)) return "principals";
+    if (isOneOfThese(notPrincipals, principal)) return "notPrincipals";
+  }
+  if (namespaces !== undefined || notNamespaces !== undefined) {
+    const namespace = namespaceOf(identity);
+    if (!isAnyOf(namespaces, namespace, matchesAnywhere)) return "namespaces";
+    if (isOneOfThese(notNamespaces, namespace, matchesAnywhere)) return "notNamespaces";
+  }
+  return undefined;
+}
+
+function accountMiss(source: SourceMatch, { identity }: Caller): SourceClause | undefined {
+  const { serviceAccounts, notServiceAccounts, trustDomains, notTrustDomains } = source;
+  if (serviceAccounts !== undefined || notServiceAccounts !== undefined) {
+    const account = accountOf(identity);
+    if (!isAnyOf(serviceAccounts, account, matchesExactly)) return "serviceAccounts";
+    if (isOneOfThese(notServiceAccounts, account, matchesExactly)) return "notServiceAccounts";
+  }
+  if (trustDomains !== undefined || notTrustDomains !== undefined) {
+    const trustDomain = trustDomainOf(identity);
+    if (!isAnyOf(trustDomains, trustDomain)) return "trustDomains";
+    if (isOneOfThese(notTrustDomains, trustDomain)) return "notTrustDomains";
+  }
+  return undefined;
+}
+
+function addressMiss(source: SourceMatch, asked: Asked): SourceClause | undefined {
+  const { ipBlocks, notIpBlocks, remoteIpBlocks, notRemoteIpBlocks } = source;
+  if (isOutside(ipBlocks, asked.caller.address)) return "ipBlocks";
+  if (isInside(notIpBlocks, asked.caller.address)) return "notIpBlocks";
+  if (remoteIpBlocks === undefined && notRemoteIpBlocks === undefined) return undefined;
+  const address = clientAddress(asked);
+  if (isOutside(remoteIpBlocks, address)) return "remoteIpBlocks";
+  return isInside(notRemoteIpBlocks, address) ? "notRemoteIpBlocks" : undefined;
+}
+
+/** Of an opaque connection only ports are looked at. */
+export function operationMiss(
+  operation: OperationMatch,
+  { destination, request }: Asked,
+): OperationClause | undefined {
+  const { ports, notPorts, methods, notMethods, paths, notPaths } = operation;
+  if (ports !== undefined && !ports.includes(destination.port)) return "ports";
+  if (notPorts?.includes(destination.port)) return "notPorts";
+  if (request === undefined) return undefined;
+  if (!isAnyOf(methods, request.method)) return "methods";
+  if (isOneOfThese(notMethods, request.method)) return "notMethods";
+  if (paths !== undefined || notPaths !== undefined) {
+    const path = barePath(request.path);
+    if (!isAnyOf(paths, path, matchesPath)) return "paths";
+    if (isOneOfThese(notPaths, path, matchesPath)) return "notPaths";
+  }
+  return hostMiss(operation, request);
+}
+
+/** Compares hosts without regard to case (RFC 9110 4.2.3), and with their port if the client sent one. `*` matches every request, also
+ *  one without a host: its app answers it as some host all the same. */
+function hostMiss(
+  { hosts, notHosts }: OperationMatch,
+  request: RequestView,
+): "hosts" | "notHosts" | undefined {
+  if (hosts === undefined && notHosts === undefined) return undefined;
+  const host = comparedHost(request.authority);
+  const matches = (pattern: string): boolean => matchesPresent(comparedHost(pattern), host);
+  if (hosts !== undefined && !hosts.some(matches)) return "hosts";
+  return notHosts?.some(matches) ? "notHosts" : undefined;
+}
+
+/** A condition about HTTP says nothing about an opaque connection. */
+export function conditionMiss(
+  { key, values, notValues }: ConditionMatch,
+  asked: Asked,
+): ConditionClause | undefined {
+  if (key.is === "claim" || key.is === "request.auth.principal") {
+    if (asked.request === undefined) return undefined;
+    const { user } = asked.request;
+    if (values !== undefined && !isOfThese(key, values, user)) return "values";
+    return notValues !== undefined && isOfThese(key, notValues, user) ? "notValues" : undefined;
+  }
+  if (key.is === "header" && asked.request === undefined) return undefined;
+  const value = askedValue(key, asked);
+  switch (key.is) {
+    case "source.ip":
+    case "remote.ip":
+    case "destination.ip":
+      return blockMiss(values, notValues, value ?? "");
+    case "header":
+      return valueMiss(values, notValues, value, matchesPresent);
+    case "source.namespace":
+      return valueMiss(values, notValues, value, matchesAnywhere);
+    case "source.serviceAccount":
+      return valueMiss(values, notValues, value, matchesExactly);
+    default:
+      return valueMiss(values, notValues, value);
+  }
+}
+
+function isOfThese(
+  key: ConditionMatch["key"],
+  patterns: Patterns,
+  user: EndUser | undefined,
+): boolean {
+  if (user === undefined) return false;
+  if (key.is !== "claim") return isAnyPrincipal(patterns, user);
+  return claimMatches(claimAt(user.claims, key.path), (text) =>
+    matchesAny(patterns, text, matchesPattern),
+  );
+}
+
+/** What a condition looks at, of a claim as JSON; undefined: there is no such thing. */
+export function askedValue(key: ConditionMatch["key"], asked: Asked): string | undefined {
+  const { caller, destination, request, serverName } = asked;
+  switch (key.is) {
+    case "header":
+      return key.name === AUTHORITY
+        ? request && comparedHost(request.authority)
+        : request?.header(key.name);
+    case "source.ip":
+      return caller.address;
+    case "remote.ip":
+      return clientAddress(asked);
+    case "source.principal":
+      return principalOf(caller.identity);
+    case "source.namespace":
+      return namespaceOf(caller.identity);
+    case "source.serviceAccount":
+      return accountOf(caller.identity);
+    case "source.trustDomain":
+      return trustDomainOf(caller.identity);
+    case "destination.ip":
+      return destination.address;
+    case "destination.port":
+      return String(destination.port);
+    case "connection.sni":
+      return serverName;
+    case "request.auth.principal":
+      return principalText(request?.user);
+    case "claim":
+      return request?.user && JSON.stringify(claimAt(request.user.claims, key.path));
+    default:
+      return unreachable(key);
+  }
+}
+
+/** In HTTP/2 the host is a field of that name. It has no case (RFC 9110 4.2.3), so policies are compiled to lower case. */
+export const AUTHORITY = ":authority";
+
+function blockMiss(
+  values: Patterns | undefined,
+  notValues: Patterns | undefined,
+  address: string,
+): ConditionClause | undefined {
+  if (isOutside(values, address)) return "values";
+  return isInside(notValues, address) ? "notValues" : undefined;
+}
+
+function valueMiss(
+  values: Patterns | undefined,
+  notValues: Patterns | undefined,
+  value: string | undefined,
+  matches: Matcher = matchesPattern,
+): ConditionClause | undefined {
+  if (!isAnyOf(values, value, matches)) return "values";
+  return isOneOfThese(notValues, value, matches) ? "notValues" : undefined;
+}
+
+/** Without a list everything matches. An absent value matches no pattern, not even `*`. */
+const isAnyOf = (
+  wanted: Patterns | undefined,
+  value: string | undefined,
+  matches: Matcher = matchesPattern,
+): boolean => wanted === undefined || (value !== undefined && matchesAny(wanted, value, matches));
+
+const isOneOfThese = (
+  unwanted: Patterns | undefined,
+  value: string | undefined,
+  matches: Matcher = matchesPattern,
+): boolean => unwanted !== undefined && value !== undefined && matchesAny(unwanted, value, matches);
+
+function matchesAny(patterns: Patterns, value: string, matches: Matcher): boolean {
+  for (const pattern of patterns) if (matches(pattern, value)) return true;
+  return false;
+}
+
+export function barePath(path: string): string {
+  const query = path.indexOf("?");
+  return query < 0 ? path : path.slice(0, query);
+}
+
+const isOutside = (blocks: Patterns | undefined, address: string): boolean =>
+  blocks !== undefined && !blocksOf(blocks).has(address);
+const isInside = (blocks: Patterns | undefined, address: string): boolean =>
+  blocks !== undefined && blocksOf(blocks).has(address);
+
+/** Keyed by the list itself, which lives as long as its snapshot. */
+const parsedBlocks = new WeakMap<readonly string[], AddressBlocks>();
+
+function blocksOf(texts: readonly string[]): AddressBlocks {
+  let blocks = parsedBlocks.get(texts);
+  if (blocks === undefined) {
+    blocks = addressBlocks(texts);
+    parsedBlocks.set(texts, blocks);
+  }
+  return blocks;
+}

@@ -1,0 +1,31 @@
+import { expect, test } from "bun:test";
+import { isPathTemplate } from "../../api/schema/policy-values.ts";
+import { matchesPath } from "./patterns.ts";
+
+const matched = (template: string, ...paths: string[]): string[] => {
+  expect(isPathTemplate(template)).toBe(true);
+  return paths.filter((path) => matchesPath(template, path));
+};
+
+test("{*} is one whole segment", () => {
+  expect(matched("/foo/{*}", "/foo/bar", "/foo/", "/foo", "/foo/bar/baz", "/foo/bar/")).toEqual([
+    "/foo/bar",
+  ]);
+  expect(matched("/{*}/b/{*}/", "/a/b/c/", "/a/b/c", "//b/c/")).toEqual(["/a/b/c/"]);
+});
+
+test("{**} is any text, also none, but not the slash before it", () => {
+  const paths = ["/a/", "/a/b", "/a/b/c.txt", "/a", "/ab"];
+  expect(matched("/a/{**}", ...paths)).toEqual(["/a/", "/a/b", "/a/b/c.txt"]);
+  expect(matched("/a/{**}/", "/a//", "/a/b/", "/a/b", "/a/")).toEqual(["/a//", "/a/b/"]);
+  expect(matched("/a/{*}/{**}/z", "/a/b//z", "/a/b/c/d/z", "/a/b/z", "/a//c/z")).toEqual([
+    "/a/b//z",
+    "/a/b/c/d/z",
+  ]);
+});
+
+test("what is no template is told from one", () => {
+  for (const text of ["/{id}", "/{*}.txt", "/{**}/{*}", "/{**}/a/{**}", "/a*/{*}", "a/{*}", "/{}"])
+    expect([text, isPathTemplate(text)]).toEqual([text, false]);
+  expect(isPathTemplate("/a b/{*}")).toBe(false);
+});

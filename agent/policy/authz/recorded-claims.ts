@@ -1,0 +1,68 @@
+// An end user among the headers of a request that is explained: claims that policies ask for, under the names by which they ask.
+import { claimPathOf } from "../../api/schema/policy-values.ts";
+import type { Authorization, AuthorizationRule } from "../authorization-rules.ts";
+import { type Claims, claimAt, type EndUser } from "../end-user.ts";
+
+export type KeptField = readonly [name: string, value: string];
+
+export const claimName = (path: readonly string[]): string =>
+  `request.auth.claims[${path.join("][")}]`;
+
+const ISSUER = ["iss"];
+const SUBJECT = ["sub"];
+
+function claimsAsked({ from, when }: AuthorizationRule): readonly (readonly string[])[] {
+  const claims = when.flatMap(({ key }) => (key.is === "claim" ? [key.path] : []));
+  const asksPrincipal =
+    from.some(
+      (source) => (source.requestPrincipals ?? source.notRequestPrincipals) !== undefined,
+    ) || when.some(({ key }) => key.is === "request.auth.principal");
+  return asksPrincipal || claims.length > 0 ? [ISSUER, SUBJECT, ...claims] : [];
+}
+
+/** By name, with their values as JSON; none where no policy asks for a user. */
+export function claimsToKeep({ deny, allow }: Authorization, { claims }: EndUser): KeptField[] {
+  const asked = [...deny, ...allow].flatMap(({ rules }) => rules.flatMap(claimsAsked));
+  const found = new Map<string, string>();
+  for (const path of asked) {
+    const value = claimAt(claims, path);
+    if (value !== undefined) found.set(claimName(path), JSON.stringify(value));
+  }
+  return [...found];
+}
+
+/** Undefined: nothing is said of one. */
+export function userIn(fields: Iterable<KeptField>): EndUser | undefined {
+  const claims: Record<string, unknown> = {};
+  let isThere = false;
+  for (const [name, value] of fields) {
+    const path = claimPathOf(name);
+    if (path === undefined) continue;
+    isThere = true;
+    put(claims, path, meant(value));
+  }
+  return isThere ? { claims } : undefined;
+}
+
+function meant(text: string): unknown {
+  try {
+    return JSON.parse(text);
+  } catch {
+    return text;
+  }
+}
+
+function put(claims: Record<string, unknown>, path: readonly string[], value: unknown): void {
+  const [name = "", ...rest] = path;
+  const inner = Object.hasOwn(claims, name) ? claims[name] : undefined;
+  const isOpen = typeof inner === "object" && inner !== null && !Array.isArray(inner);
+  const next: Record<string, unknown> = isOpen ? (inner as Claims) : {};
+  if (rest.length > 0) put(next, rest, value);
+  // Not by assignment: a claim may be called `__proto__`.
+  Object.defineProperty(claims, name, {
+    value: rest.length > 0 ? next : value,
+    enumerable: true,
+    configurable: true,
+    writable: true,
+  });
+}

@@ -1,0 +1,79 @@
+// Error rates of the judge, by simulation with seeds that stay the same. The full tier looks at more of them; docs/decisions/0062-rollouts.md has
+// the figures.
+import { describe, expect, test } from "bun:test";
+import { stoppedAfter, type Version } from "../../test/support/policy/canary-traffic.ts";
+import { GROUP_SIZE, type Group, judge, latencyOfShare, latencyPlace } from "./canary-analysis.ts";
+
+const SEEDS = process.env["IRONMESH_TIER"] === "full" ? 300 : 15;
+const seeds = Array.from({ length: SEEDS }, (_, i) => i + 1);
+const GOOD: Version = { fails: 0.001, medianMs: 20, spread: 0.5 };
+
+describe("a new version is found out before 100 requests suffered", () => {
+  test.each<[string, Partial<Version>]>([
+    ["always fails", { fails: 1 }],
+    ["fails 1 in 20", { fails: 0.05 }],
+    ["takes three times as long", { medianMs: 60 }],
+  ])("that %s", (_what, changes) => {
+    for (const share of [0.01, 0.1, 0.5])
+      for (const seed of seeds) {
+        const now = { ...GOOD, ...changes };
+        const found = stoppedAfter({ seed, share, before: GOOD, now, requestsMax: 5_000 });
+        const suffered = now.fails > GOOD.fails ? found?.failed : found?.requests;
+        expect(suffered).toBeLessThan(100);
+      }
+  });
+});
+
+test("a new version that does as the old one is not stopped, however both fail", () => {
+  for (const fails of [0.001, 0.2])
+    for (const spread of [0.3, 1.2])
+      for (const seed of seeds.slice(0, 100)) {
+        const version = { fails, medianMs: 20, spread };
+        const trial = { seed, share: 0.5, before: version, now: version, requestsMax: 4_000 };
+        expect(stoppedAfter(trial)).toBeUndefined();
+      }
+});
+
+const group = (requests: number, failed = 0, ms = 20): Group => {
+  const counts = new Array<number>(GROUP_SIZE).fill(0);
+  counts[0] = failed;
+  counts[latencyPlace(ms)] = requests;
+  return counts;
+};
+
+test.each<[string, Group, Group, unknown]>([
+  ["enough good answers", group(900), group(100), { is: "go_on" }],
+  ["few answers", group(900), group(99), { is: "pause", because: "few_requests" }],
+  [
+    "no old version to compare with",
+    group(0),
+    group(500),
+    { is: "pause", because: "few_requests" },
+  ],
+  ["some more failures", group(900), group(100, 5), { is: "pause", because: "doubt" }],
+  [
+    "four failures of four: chance",
+    group(900),
+    group(4, 4),
+    { is: "pause", because: "few_requests" },
+  ],
+  ["five failures of five", group(900), group(5, 5), { is: "return", because: "failures" }],
+  ["as many failures on both sides", group(900, 450), group(100, 50), { is: "go_on" }],
+  ["fewer failures", group(900, 450), group(100), { is: "go_on" }],
+  ["1.3 times the latency", group(900, 0, 23), group(100, 0, 30), { is: "go_on" }],
+  ["twice the latency", group(900), group(100, 0, 40), { is: "return", because: "latency" }],
+  ["a tenth of the latency", group(900), group(100, 0, 2), { is: "go_on" }],
+  ["latencies too small to tell", group(900, 0, 0.1), group(100, 0, 1.9), { is: "go_on" }],
+])("the verdict on %s", (_what, before, now, expected) => {
+  expect(judge(before, now, 100)).toEqual(expected as ReturnType<typeof judge>);
+});
+
+test("latencies are counted in buckets, whose ends are told", () => {
+  for (const ms of [0, 1.9, 2, 3, 47, 1_000, 15_000]) {
+    const told = latencyOfShare(group(10, 0, ms), 0.95) ?? 0;
+    expect(told).toBeGreaterThanOrEqual(ms);
+    expect(told).toBeLessThanOrEqual(Math.max(3, ms * 1.5));
+  }
+  expect(latencyPlace(1e9)).toBe(GROUP_SIZE - 1);
+  expect(latencyOfShare(group(0), 0.95)).toBeUndefined();
+});

@@ -1,0 +1,288 @@
+// What clients find at a gateway's port: virtual hosts, TCP routes, and how their TLS is ended.
+
+import {
+  type GatewayServerSpec,
+  type GatewaySpec,
+  isHttps,
+  saysGrpcWeb,
+} from "../../../api/networking/gateway.ts";
+import type { GatewayTlsSpec } from "../../../api/networking/gateway-tls.ts";
+import { NETWORK } from "../../../api/networks.ts";
+import type { Credential, TlsTerms, TlsVersion } from "../../../base/net/tls-settings.ts";
+import type { GatewayHttp, GatewayTcp, GatewayTls, GatewayTlsServer } from "../../gateway-ports.ts";
+import { isExportedTo } from "../../match/exported.ts";
+import { type HostBook, wildcardHolds } from "../../match/hosts.ts";
+import { exposedBy } from "../../networks.ts";
+import type { LocalWorkload } from "../../snapshot.ts";
+import type { WholeVirtualService } from "../inputs/delegates.ts";
+import type { ReferenceGrants } from "../inputs/reference-grants.ts";
+import type { ProblemList, Rule, Sources } from "../inputs/sources.ts";
+import type { ConnectionRoutes } from "../routes/connection-routes.ts";
+import type { HttpRoutes } from "../routes/http-route-hosts.ts";
+import type { Listener } from "../routes/listeners.ts";
+import type { Rollouts } from "../routes/rollouts.ts";
+import { boundTo, type Routes } from "../routes/routes.ts";
+import { HostDrafts } from "../routes/virtual-hosts.ts";
+import type { Neighbours } from "../services/auto-passthrough.ts";
+import type { DestinationRules } from "../services/destination-rules.ts";
+
+export type Gateway = Rule<GatewaySpec>;
+type VirtualService = Rule<WholeVirtualService>;
+
+export interface GatewaysDeps {
+  readonly host: { readonly name: string; readonly addresses: readonly string[] };
+  readonly sources: Pick<Sources, "Gateway" | "KubernetesGateway" | "VirtualService" | "Workload">;
+  readonly workloads: readonly LocalWorkload[];
+  readonly routes: Routes;
+  readonly hosts: HostBook;
+  readonly problems: ProblemList;
+  readonly httpRoutes: HttpRoutes;
+  readonly rollouts: Rollouts;
+  readonly connectionRoutes: ConnectionRoutes;
+  readonly grants: ReferenceGrants;
+  readonly rules: Pick<DestinationRules, "clientOf">;
+  readonly neighbours: Neighbours;
+}
+
+/** A server of a Gateway, and which it is there. */
+export interface Server {
+  readonly gateway: Pick<Gateway, "name" | "namespace" | "title">;
+  readonly spec: GatewayServerSpec;
+  readonly at: number;
+  /** Of a Gateway of the Gateway API, whose routes lead on. Absent: VirtualServices do. */
+  readonly listener?: Listener;
+}
+
+export function httpOf(
+  servers: readonly Server[],
+  workload: LocalWorkload,
+  deps: GatewaysDeps,
+): GatewayHttp {
+  const hosts = new HostDrafts();
+  addHttpRoutes(hosts, servers, workload, deps);
+  for (const server of servers) {
+    if (server.spec.tls?.httpsRedirect === true)
+      for (const { host } of server.spec.hosts.map(readServerHost)) hosts.redirect(host);
+    for (const rule of rulesAt(server, workload, deps)) {
+      const asked = askedAt(server, workload, deps);
+      const { clientNamespace } = asked;
+      const routes = deps.rollouts.shareRoutes(deps.routes.httpAt(rule, asked), {
+        clientNamespace,
+      });
+      for (const name of namesOf(rule, server, deps.hosts)) {
+        hosts.add(name, rule.title, routes);
+        if (server.spec.tls?.httpsRedirect === true) hosts.redirect(name);
+      }
+    }
+  }
+  return { is: "http", ...webOf(servers), hosts: hosts.finish() };
+}
+
+const webOf = (servers: readonly Server[]): Pick<GatewayHttp, "takesGrpcWeb"> =>
+  servers.some(({ spec }) => saysGrpcWeb(spec.port.protocol)) ? { takesGrpcWeb: true } : {};
+
+function addHttpRoutes(
+  hosts: HostDrafts,
+  servers: readonly Server[],
+  workload: LocalWorkload,
+  { httpRoutes, rules }: GatewaysDeps,
+): void {
+  const listeners = servers.flatMap(({ listener = [] }) => listener);
+  const port = servers[0]?.spec.port.number ?? 0;
+  httpRoutes.addTo(hosts, listeners, { port, clientNamespace: rules.clientOf(workload) });
+}
+
+export function tcpOf(
+  servers: readonly Server[],
+  workload: LocalWorkload,
+  deps: GatewaysDeps,
+): GatewayTcp {
+  const routes = servers.flatMap((server) =>
+    rulesAt(server, workload, deps).flatMap((rule) =>
+      deps.routes.tcpAt(rule, askedAt(server, workload, deps)),
+    ),
+  );
+  return { is: "tcp", routes: [...routes, ...attachedTo(servers, workload, deps)] };
+}
+
+const attachedTo = (
+  servers: readonly Server[],
+  workload: LocalWorkload,
+  { connectionRoutes, rules }: GatewaysDeps,
+) =>
+  servers.flatMap(({ listener }) =>
+    listener === undefined ? [] : connectionRoutes.at(listener, rules.clientOf(workload)),
+  );
+
+const isForOutsiders = ({ spec }: Server): boolean => spec.tls?.mode !== "ISTIO_MUTUAL";
+
+/** Servers whose clients come by the mesh's own mTLS: what is within is no TLS. */
+export function membersOf(
+  servers: readonly Server[],
+  workload: LocalWorkload,
+  deps: GatewaysDeps,
+): { readonly members?: GatewayHttp | GatewayTcp } {
+  const own = servers.filter((server) => !isForOutsiders(server));
+  const [first] = own;
+  if (first === undefined) return {};
+  const isForHttp = isHttps(first.spec.port.protocol);
+  return { members: (isForHttp ? httpOf : tcpOf)(own, workload, deps) };
+}
+
+/** Each server for itself: what one asks of its clients, another need not. */
+export const tlsOf = (
+  servers: readonly Server[],
+  workload: LocalWorkload,
+  deps: GatewaysDeps,
+): GatewayTls => ({
+  is: "tls",
+  servers: servers.filter(isForOutsiders).map((server): GatewayTlsServer => {
+    const { hosts, port, tls = {} } = server.spec;
+    if (tls.mode === "AUTO_PASSTHROUGH") return toNeighbours(server, workload, deps);
+    const serverNames = hosts.map((host) => readServerHost(host).host);
+    const terms = termsOf(tls, isHttps(port.protocol));
+    if (terms === undefined) return { serverNames, serves: passedOn(server, workload, deps) };
+    const serves = isHttps(port.protocol)
+      ? httpOf([server], workload, deps)
+      : tcpOf([server], workload, deps);
+    return {
+      ...{ serverNames, terms, serves },
+      ...(server.listener === undefined ? {} : { isApart: true }),
+    };
+  }),
+});
+
+function toNeighbours(
+  { gateway, spec, at }: Server,
+  { namespace, name, selector }: LocalWorkload,
+  deps: GatewaysDeps,
+): GatewayTlsServer {
+  const place = `spec.servers[${at}].tls.mode`;
+  if (!deps.neighbours.hasNetwork)
+    deps.problems.warn(
+      gateway.title,
+      place,
+      `passes nothing on at ${deps.host.name}, which is in no network: give its Workload the label ${NETWORK}`,
+    );
+  if (selector.is === "agent" && selector.hasProxyHeader === true)
+    deps.problems.warn(
+      gateway.title,
+      place,
+      `refuses agents that dial ${deps.host.name} directly, because Workload ${namespace}/${name} has proxyProtocol: only a load balancer sends that header`,
+    );
+  return deps.neighbours.serverFor(exposedBy(spec, gateway.namespace));
+}
+
+/** Unread, by the `tls` rules for the name that the client asks for. */
+const passedOn = (server: Server, workload: LocalWorkload, deps: GatewaysDeps): GatewayTcp => ({
+  is: "tcp",
+  routes: [
+    ...rulesAt(server, workload, deps).flatMap((rule) =>
+      deps.routes.tlsAt(rule, askedAt(server, workload, deps)),
+    ),
+    ...attachedTo([server], workload, deps),
+  ],
+});
+
+const VERSIONS: { readonly [name: string]: TlsVersion } = {
+  TLSV1_0: "TLSv1",
+  TLSV1_1: "TLSv1.1",
+  TLSV1_2: "TLSv1.2",
+  TLSV1_3: "TLSv1.3",
+};
+
+/** Undefined: the agent does not end it. */
+export function termsOf(spec: GatewayTlsSpec, isForHttp: boolean): TlsTerms | undefined {
+  const { mode = "PASSTHROUGH", minProtocolVersion = "", maxProtocolVersion = "" } = spec;
+  if (mode === "PASSTHROUGH") return undefined;
+  const ciphers = spec.cipherSuites?.filter((name) => !name.startsWith("TLS_")) ?? [];
+  return {
+    credentials: credentialsOf(spec),
+    ...(mode === "SIMPLE" ? {} : { clients: clientTerms(spec, mode === "MUTUAL") }),
+    minVersion: VERSIONS[minProtocolVersion] ?? "TLSv1.2",
+    maxVersion: VERSIONS[maxProtocolVersion] ?? "TLSv1.3",
+    ...(ciphers.length === 0 ? {} : { ciphers }),
+    alpn: isForHttp ? ["h2", "http/1.1", "http/1.0"] : [],
+  };
+}
+
+function credentialsOf(spec: GatewayTlsSpec): Credential[] {
+  const { credentialName, credentialNames, serverCertificate, privateKey, tlsCertificates } = spec;
+  const names = credentialNames ?? (credentialName === undefined ? [] : [credentialName]);
+  if (names.length > 0) return names.map((name) => ({ name }));
+  const files =
+    tlsCertificates ?? (serverCertificate && privateKey ? [{ serverCertificate, privateKey }] : []);
+  return files.map((one) => ({
+    certificateFile: one.serverCertificate,
+    keyFile: one.privateKey,
+  }));
+}
+
+function clientTerms(spec: GatewayTlsSpec, isRequired: boolean): TlsTerms["clients"] {
+  const { caCertificates: file, caCertCredentialName, credentialName = "" } = spec;
+  const [name = caCertCredentialName ?? credentialName, ...others] =
+    spec.caCertCredentialNames ?? [];
+  const { caCrl, subjectAltNames, verifyCertificateHash, verifyCertificateSpki } = spec;
+  return {
+    isRequired,
+    authorities:
+      file === undefined ? { name, ...(others.length === 0 ? {} : { others }) } : { file },
+    ...(caCrl === undefined ? {} : { crlFile: caCrl }),
+    ...(subjectAltNames === undefined ? {} : { names: subjectAltNames }),
+    ...(verifyCertificateHash === undefined
+      ? {}
+      : { hashes: verifyCertificateHash.map((hash) => hash.replaceAll(":", "").toLowerCase()) }),
+    ...(verifyCertificateSpki === undefined ? {} : { keys: verifyCertificateSpki }),
+    ...(spec.insecureSkipVerify === true ? { skipsVerification: true } : {}),
+  };
+}
+
+const placeOf = ({ namespace, name }: Server["gateway"]): string => `${namespace}/${name}`;
+
+const askedAt = (
+  { gateway, spec }: Server,
+  workload: LocalWorkload,
+  { rules }: Pick<GatewaysDeps, "rules">,
+) => ({
+  port: { port: spec.port.number },
+  clientNamespace: rules.clientOf(workload),
+  gateway: { name: placeOf(gateway), client: workload },
+});
+
+/** VirtualServices that are bound to the server's Gateway, and may serve some host there. */
+const rulesAt = (server: Server, client: LocalWorkload, { sources, hosts }: GatewaysDeps) =>
+  sources.VirtualService.filter(
+    (rule) =>
+      server.listener === undefined &&
+      isExportedTo(client.namespace, rule.namespace, rule.spec.exportTo) &&
+      boundTo(rule, placeOf(server.gateway)) &&
+      namesOf(rule, server, hosts).length > 0,
+  );
+
+export function readServerHost(text: string): {
+  readonly host: string;
+  readonly namespace: string | undefined;
+} {
+  const [host = "", namespace] = text.toLowerCase().split("/").reverse();
+  return { host, namespace: namespace === "*" ? undefined : namespace };
+}
+
+/** Hosts of the rule that the server has too. Of a wildcard and a name below it, the name. */
+function namesOf(
+  { spec, namespace }: VirtualService,
+  { gateway, spec: server }: Server,
+  hosts: HostBook,
+): string[] {
+  const own = spec.hosts.flatMap((written) => {
+    const name = written.toLowerCase().replace(/\.$/, "");
+    return name === "*" || name.includes(".") ? name : [name, hosts.resolve(name, namespace)];
+  });
+  const names = server.hosts.map(readServerHost).flatMap(({ host, namespace: only }) => {
+    if (only !== undefined && namespace !== (only === "." ? gateway.namespace : only)) return [];
+    return own.flatMap((name) => {
+      if (name === host || wildcardHolds(host, name)) return name;
+      return wildcardHolds(name, host) ? host : [];
+    });
+  });
+  return [...new Set(names)];
+}

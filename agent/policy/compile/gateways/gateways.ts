@@ -1,0 +1,144 @@
+// Ports that this host's agent serves as a gateway: the Gateways that select its Workloads, and the VirtualServices bound to those.
+import { type GatewayServerSpec, saysHttp, saysTls } from "../../../api/networking/gateway.ts";
+import { type GatewayPort, gatewayPort } from "../../gateway-ports.ts";
+import { canonicalAddress } from "../../match/address-block.ts";
+import { labelsHold } from "../../match/labels.ts";
+import type { GatewaySettings, InboundPort, LocalWorkload } from "../../snapshot.ts";
+import type { ProblemList, Sources } from "../inputs/sources.ts";
+import { serverOf } from "../routes/listener-tls.ts";
+import { listenersOf, serves } from "../routes/listeners.ts";
+import {
+  type GatewaysDeps,
+  httpOf,
+  membersOf,
+  readServerHost,
+  type Server,
+  tcpOf,
+  tlsOf,
+} from "./gateway-servers.ts";
+
+export function compileGateways(deps: GatewaysDeps): GatewayPort[] {
+  const ports: GatewayPort[] = [];
+  /** By address and port, the Workload that serves it. */
+  const taken = new Map<string, string>();
+  deps.workloads.forEach((workload, index) => {
+    const { selector } = workload;
+    if (selector.is !== "agent") return;
+    for (const [place, servers] of serversByPlace(workload, deps)) {
+      const other = taken.get(place);
+      const [first] = servers;
+      if (first === undefined) continue;
+      if (other === undefined) {
+        taken.set(place, `${workload.namespace}/${workload.name}`);
+        ports.push(compilePort(index, workload, selector, [first, ...servers.slice(1)], deps));
+      } else
+        deps.problems.warn(
+          first.gateway.title,
+          pathOf(first, "number"),
+          `is served by Workload ${other} on ${deps.host.name}, so ${workload.namespace}/${workload.name} does not`,
+        );
+    }
+  });
+  return ports;
+}
+
+function serversByPlace(workload: LocalWorkload, deps: GatewaysDeps): Map<string, Server[]> {
+  const byPlace = new Map<string, Server[]>();
+  const istio = deps.sources.Gateway.filter(({ spec }) =>
+    labelsHold(spec.selector ?? {}, workload.labels),
+  );
+  const servers = [
+    ...istio.flatMap((gateway) => gateway.spec.servers.map((spec, at) => ({ gateway, spec, at }))),
+    ...listeningServers(workload, deps),
+  ];
+  for (const server of servers) {
+    const place = `${addressOf(server) ?? "*"} ${server.spec.port.number}`;
+    const there = byPlace.get(place);
+    if (there === undefined) byPlace.set(place, [server]);
+    else there.push(server);
+  }
+  return byPlace;
+}
+
+/** Undefined: to every address. A second listener for all of them would take its clients away from the first. */
+function addressOf({ spec: { bind } }: Server): string | undefined {
+  const address = bind === undefined ? undefined : canonicalAddress(bind);
+  return address === "0.0.0.0" || address === "::" ? undefined : address;
+}
+
+/** Of the Gateway API's Gateways. */
+const listeningServers = (workload: LocalWorkload, deps: GatewaysDeps): Server[] =>
+  deps.sources.KubernetesGateway.filter((gateway) => serves(workload, gateway))
+    .flatMap((gateway) => listenersOf(gateway, deps.problems))
+    .filter(({ spec }) => spec.protocol !== "UDP") // udp-gateways.ts has those
+    .flatMap((listener) => {
+      const { owner, at } = listener;
+      const spec = serverOf(listener, deps.grants, deps.problems);
+      return spec === undefined ? [] : { gateway: owner, spec, at, listener };
+    });
+
+const placeOf = ({ at, listener }: Server): string =>
+  `spec.${listener === undefined ? "servers" : "listeners"}[${at}]`;
+const pathOf = (server: Server, field: "number" | "protocol"): string => {
+  if (server.listener === undefined) return `${placeOf(server)}.port.${field}`;
+  return `${placeOf(server)}.${field === "number" ? "port" : field}`;
+};
+
+const SERVES = { http: httpOf, tls: tlsOf, tcp: tcpOf };
+function kindOf({ port }: GatewayServerSpec): keyof typeof SERVES {
+  if (saysTls(port.protocol)) return "tls";
+  return saysHttp(port.protocol) ? "http" : "tcp";
+}
+
+/** The name in a ClientHello chooses one server: the first that has it. */
+function tellTaken(servers: readonly Server[], problems: ProblemList): void {
+  const taken = new Map<string, Server>();
+  for (const server of servers) {
+    // Neither is chosen by names that clients of the others ask for.
+    if (["ISTIO_MUTUAL", "AUTO_PASSTHROUGH"].includes(server.spec.tls?.mode ?? "")) continue;
+    for (const { host } of server.spec.hosts.map(readServerHost)) {
+      const first = taken.get(host) ?? server;
+      taken.set(host, first);
+      if (first === server) continue;
+      const reason = `has ${host}, which port ${server.spec.port.number} serves as ${placeOf(first)} of ${first.gateway.title} says`;
+      problems.warn(server.gateway.title, placeOf(server), reason);
+    }
+  }
+}
+
+/** Servers of one port share it, whichever Gateways they are of. What clients speak there, the first says. */
+function compilePort(
+  index: number,
+  workload: LocalWorkload,
+  settings: GatewaySettings,
+  servers: readonly [Server, ...Server[]],
+  deps: GatewaysDeps,
+): GatewayPort {
+  const [{ spec }] = servers;
+  const kind = kindOf(spec);
+  const alike = servers.filter((server) => {
+    const isAlike = kindOf(server.spec) === kind;
+    if (!isAlike)
+      deps.problems.warn(
+        server.gateway.title,
+        pathOf(server, "protocol"),
+        `is not served: port ${spec.port.number} speaks ${spec.port.protocol}, as ${servers[0].gateway.title} says`,
+      );
+    return isAlike;
+  });
+  if (kind === "tls") tellTaken(alike, deps.problems);
+  const address = addressOf(servers[0]);
+  const at: InboundPort = {
+    ...gatewayPort(spec.port.number, settings),
+    appAddress: address ?? deps.host.addresses[0] ?? "0.0.0.0",
+    protocol: kind === "http" ? "http" : "tcp",
+  };
+  return {
+    workload: index,
+    ...(address === undefined ? {} : { address }),
+    at,
+    ...(settings.hasProxyHeader === true ? { hasProxyHeader: true } : {}),
+    serves: SERVES[kind](alike, workload, deps),
+    ...membersOf(alike, workload, deps),
+  };
+}

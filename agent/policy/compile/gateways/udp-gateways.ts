@@ -1,0 +1,62 @@
+// UDP ports that this host's agent serves as a gateway: listeners of the Gateway API's Gateways, and the UDPRoutes attached to them.
+import { type GatewayDatagrams, gatewayPort } from "../../gateway-ports.ts";
+import type { GatewaySettings, LocalWorkload } from "../../snapshot.ts";
+import { type Listener, listenersOf, serves } from "../routes/listeners.ts";
+import type { GatewaysDeps } from "./gateway-servers.ts";
+
+export function compileUdpGateways(deps: GatewaysDeps): GatewayDatagrams[] {
+  const byPort = new Map<number, GatewayDatagrams>();
+  deps.workloads.forEach((workload, index) => {
+    const { selector } = workload;
+    if (selector.is !== "agent") return;
+    for (const listener of udpListeners(workload, deps)) {
+      const { port } = listener.spec;
+      const there = byPort.get(port) ?? portOf(index, port, selector, deps);
+      const reason = whyNot(workload, selector, there, deps);
+      if (reason !== undefined) {
+        const { owner, at } = listener;
+        deps.problems.warn(owner.title, `spec.listeners[${at}].port`, reason);
+        continue;
+      }
+      const own = deps.connectionRoutes.datagramsAt(listener, deps.rules.clientOf(workload));
+      byPort.set(port, { ...there, routes: [...there.routes, ...own] });
+    }
+  });
+  return [...byPort.values()];
+}
+
+const udpListeners = (workload: LocalWorkload, { sources }: GatewaysDeps): Listener[] =>
+  sources.KubernetesGateway.filter((gateway) => serves(workload, gateway))
+    .flatMap((gateway) => listenersOf(gateway))
+    .filter(({ spec }) => spec.protocol === "UDP");
+
+/** Undefined: the workload serves it. */
+function whyNot(
+  { namespace, name }: LocalWorkload,
+  { hasProxyHeader }: GatewaySettings,
+  { workload }: GatewayDatagrams,
+  { workloads, host }: GatewaysDeps,
+): string | undefined {
+  const other = workloads[workload];
+  const self = `${namespace}/${name}`;
+  // Policies would take the load balancer's address for that of every client.
+  if (hasProxyHeader === true)
+    return `is not served by Workload ${self}: it has proxyProtocol, and datagrams have no such header`;
+  if (other === undefined || `${other.namespace}/${other.name}` === self) return undefined;
+  return `is served by Workload ${other.namespace}/${other.name} on ${host.name}, so ${self} does not`;
+}
+
+const portOf = (
+  workload: number,
+  port: number,
+  settings: GatewaySettings,
+  { host }: GatewaysDeps,
+): GatewayDatagrams => ({
+  workload,
+  at: {
+    ...gatewayPort(port, settings),
+    appAddress: host.addresses[0] ?? "0.0.0.0",
+    protocol: "udp",
+  },
+  routes: [],
+});

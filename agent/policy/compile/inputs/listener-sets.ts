@@ -1,0 +1,54 @@
+// ListenerSets with the Gateways whose listeners they extend.
+import type { ListenersSpec } from "../../../api/gateway-api/gateway-api.ts";
+import type { ListenerSetSpec } from "../../../api/gateway-api/listener-set.ts";
+import { selectsNamespace } from "./namespace-selector.ts";
+
+interface Resource<Spec> {
+  readonly name: string;
+  readonly namespace: string;
+  readonly title: string;
+  readonly spec: Spec;
+}
+interface Problems {
+  warn(document: string, path: string, reason: string): void;
+}
+
+/** A Gateway of the Gateway API. Its sets are in the order in which they hold. */
+export type WholeGateway = ListenersSpec & {
+  readonly sets?: readonly Resource<ListenerSetSpec>[];
+  /** `NAMESPACE/NAME` of Workloads behind its `addresses`. Absent: it has none, and any Workload may serve it. */
+  readonly servers?: readonly string[];
+};
+
+/** Sets that no Gateway takes are told and left out. */
+export function withListenerSets<Gateway extends Resource<ListenersSpec>>(
+  gateways: readonly Gateway[],
+  sets: readonly Resource<ListenerSetSpec>[],
+  problems: Problems,
+): (Omit<Gateway, "spec"> & { readonly spec: WholeGateway })[] {
+  const taken = new Map<Gateway, Resource<ListenerSetSpec>[]>();
+  for (const set of sets) {
+    const { name, namespace = set.namespace } = set.spec.parentRef;
+    const called = `Gateway ${namespace}/${name}`;
+    const parent = gateways.find((one) => one.name === name && one.namespace === namespace);
+    if (parent === undefined)
+      problems.warn(set.title, "spec.parentRef.name", `means ${called}: there is none`);
+    else if (takesSets(parent, set.namespace))
+      taken.set(parent, [...(taken.get(parent) ?? []), set]);
+    else
+      problems.warn(
+        set.title,
+        "spec.parentRef",
+        `names ${called}, which takes no ListenerSets of namespace ${set.namespace}: say so in its allowedListeners`,
+      );
+  }
+  return gateways.map((gateway) => {
+    const own = taken.get(gateway);
+    return own === undefined ? gateway : { ...gateway, spec: { ...gateway.spec, sets: own } };
+  });
+}
+
+function takesSets({ namespace, spec }: Resource<ListenersSpec>, theirs: string): boolean {
+  const { from = "None", selector } = spec.allowedListeners?.namespaces ?? {};
+  return from !== "None" && selectsNamespace({ from, selector }, namespace, theirs);
+}

@@ -1,0 +1,27 @@
+// What a MeshConfig compiles to. There is one at most (agent/api/schema/metadata.ts); fields that it leaves out are as the config server was started.
+import type { MeshConfigSpec } from "../../../api/ironmesh/mesh-config.ts";
+import type { MeshSettings } from "../../../api/session/session.ts";
+import type { Rule } from "./sources.ts";
+
+const OUTBOUND_POLICIES = { ALLOW_ANY: "allow_any", REGISTRY_ONLY: "registry_only" } as const;
+
+const NORMALIZATIONS = {
+  DEFAULT: undefined,
+  BASE: undefined,
+  NONE: "none",
+  MERGE_SLASHES: "merge_slashes",
+  DECODE_AND_MERGE_SLASHES: "decode_and_merge_slashes",
+  STRICT: "strict",
+} as const;
+
+/** Undefined: Istio's BASE. */
+export const pathNormalizationOf = ([config]: readonly Rule<MeshConfigSpec>[]) =>
+  NORMALIZATIONS[config?.spec.pathNormalization?.normalization ?? "DEFAULT"];
+
+export function outboundPolicyOf(
+  [config]: readonly Rule<MeshConfigSpec>[],
+  mesh: MeshSettings,
+): MeshSettings["outboundPolicy"] {
+  const mode = config?.spec.outboundTrafficPolicy?.mode;
+  return mode === undefined ? mesh.outboundPolicy : OUTBOUND_POLICIES[mode];
+}

@@ -1,0 +1,40 @@
+// Which resources may name those of other namespaces, as ReferenceGrants say.
+import type { ReferenceGrantSpec } from "../../../api/gateway-api/gateway-api.ts";
+import { GATEWAY_API_GROUP } from "../../../api/schema/route-refs.ts";
+import type { Rule } from "./sources.ts";
+
+export type RouteKind = "HTTPRoute" | "GRPCRoute" | "TCPRoute" | "TLSRoute" | "UDPRoute";
+
+/** A resource that names another: its kind decides which ReferenceGrant allows it. */
+export interface Referrer {
+  readonly kind: "Gateway" | "ListenerSet" | RouteKind;
+  readonly namespace: string;
+  readonly title: string;
+}
+
+export class ReferenceGrants {
+  /** From whom to what; `*`: to all of that kind. */
+  readonly #granted = new Set<string>();
+
+  constructor(grants: readonly Rule<ReferenceGrantSpec>[]) {
+    for (const { namespace, spec } of grants)
+      for (const from of spec.from)
+        for (const to of spec.to)
+          if (from.group === GATEWAY_API_GROUP && to.group === "")
+            this.#granted.add(
+              `${from.kind} ${from.namespace} ${to.kind} ${namespace} ${to.name ?? "*"}`,
+            );
+  }
+
+  /** Within a namespace no grant is needed. */
+  allow(
+    from: Referrer,
+    kind: "Service" | "Secret" | "ConfigMap",
+    namespace: string,
+    name: string,
+  ): boolean {
+    if (from.namespace === namespace) return true;
+    const way = `${from.kind} ${from.namespace} ${kind} ${namespace}`;
+    return this.#granted.has(`${way} ${name}`) || this.#granted.has(`${way} *`);
+  }
+}

@@ -1,0 +1,191 @@
+// The resources of a compile, sorted into kinds and into the order that decides between equals, and the list of problems.
+
+import type { RolloutStatus } from "../../../api/ironmesh/rollout-status.ts";
+import type { DestinationRuleSpec } from "../../../api/networking/destination-rule.ts";
+import {
+  type Kind,
+  kindOf,
+  readAuthorizationPolicy,
+  readBackendTlsPolicy,
+  readConcurrencyLimit,
+  readDestinationRule,
+  readGateway,
+  readGatewayClass,
+  readGrpcRoute,
+  readHttpRoute,
+  readKubernetesGateway,
+  readListenerSet,
+  readMeshConfig,
+  readPeerAuthentication,
+  readProxyConfig,
+  readRateLimit,
+  readReferenceGrant,
+  readRequestAuthentication,
+  readRollout,
+  readServiceEntry,
+  readSidecar,
+  readTcpRoute,
+  readTelemetry,
+  readTlsRoute,
+  readUdpRoute,
+  readVirtualService,
+  readWorkload,
+  readWorkloadEntry,
+  type SpecOfKind,
+  titleOf,
+} from "../../../api/resource.ts";
+import type { ClosedPart, ResourceDocument } from "../../../api/session/session.ts";
+import type { Problem } from "../../../base/result.ts";
+import { closedFor, closedForm } from "../../fail-closed/closed-form.ts";
+import { type WholeVirtualService, withDelegates } from "./delegates.ts";
+import { type WholeGateway, withListenerSets } from "./listener-sets.ts";
+
+export interface Rule<Spec> {
+  readonly name: string;
+  readonly namespace: string;
+  readonly labels: { readonly [name: string]: string };
+  readonly annotations?: { readonly [name: string]: string } | undefined;
+  /** `Kind namespace/name`. */
+  readonly title: string;
+  readonly spec: Spec;
+  readonly status?: RolloutStatus | undefined;
+}
+
+export type Sources = {
+  readonly [K in Exclude<Kind, Whole>]: readonly Rule<SpecOfKind[K]>[];
+} & {
+  readonly VirtualService: readonly Rule<WholeVirtualService>[];
+  readonly KubernetesGateway: readonly Rule<WholeGateway>[];
+};
+/** Kinds that others complete, those others, and those that only the server reads. */
+type Whole =
+  | "VirtualService"
+  | "KubernetesGateway"
+  | "ListenerSet"
+  | "WorkloadGroup"
+  | "TaskWorkload";
+export type DestinationRule = Rule<DestinationRuleSpec>;
+
+/** As Istio decides between equals: the older first, then by name and namespace. What has no time is older than all that has. */
+export function sortSources(
+  resources: readonly ResourceDocument[],
+  problems: ProblemList,
+): Sources {
+  const inOrder = [...resources].sort(byAge).flatMap((doc) => enforceable(doc, problems));
+  const all = <Spec>(kind: Kind, read: (doc: ResourceDocument) => Spec): Rule<Spec>[] =>
+    inOrder
+      .filter((doc) => kindOf(doc) === kind)
+      .sort(kind.endsWith("Route") || kind === "ListenerSet" ? byAgeAndPlace : () => 0)
+      .map((doc) => ({
+        name: doc.metadata.name,
+        namespace: doc.metadata.namespace,
+        labels: doc.metadata.labels ?? {},
+        annotations: doc.metadata.annotations,
+        title: titleOf(doc),
+        spec: read(doc),
+        ...(doc.status === undefined ? {} : { status: doc.status }),
+      }));
+  return {
+    VirtualService: withDelegates(all("VirtualService", readVirtualService), problems),
+    DestinationRule: all("DestinationRule", readDestinationRule),
+    Gateway: all("Gateway", readGateway),
+    ServiceEntry: all("ServiceEntry", readServiceEntry),
+    WorkloadEntry: all("WorkloadEntry", readWorkloadEntry),
+    Sidecar: all("Sidecar", readSidecar),
+    ProxyConfig: all("ProxyConfig", readProxyConfig),
+    PeerAuthentication: all("PeerAuthentication", readPeerAuthentication),
+    RequestAuthentication: all("RequestAuthentication", readRequestAuthentication),
+    AuthorizationPolicy: all("AuthorizationPolicy", readAuthorizationPolicy),
+    Telemetry: all("Telemetry", readTelemetry),
+    RateLimit: all("RateLimit", readRateLimit),
+    ConcurrencyLimit: all("ConcurrencyLimit", readConcurrencyLimit),
+    Rollout: all("Rollout", readRollout),
+    MeshConfig: all("MeshConfig", readMeshConfig),
+    Workload: all("Workload", readWorkload),
+    KubernetesGateway: withListenerSets(
+      all("KubernetesGateway", readKubernetesGateway),
+      all("ListenerSet", readListenerSet),
+      problems,
+    ),
+    GatewayClass: all("GatewayClass", readGatewayClass),
+    HTTPRoute: all("HTTPRoute", readHttpRoute),
+    ReferenceGrant: all("ReferenceGrant", readReferenceGrant),
+    GRPCRoute: all("GRPCRoute", readGrpcRoute),
+    TCPRoute: all("TCPRoute", readTcpRoute),
+    TLSRoute: all("TLSRoute", readTlsRoute),
+    UDPRoute: all("UDPRoute", readUdpRoute),
+    BackendTLSPolicy: all("BackendTLSPolicy", readBackendTlsPolicy),
+  };
+}
+
+const byAge = ({ metadata: a }: ResourceDocument, { metadata: b }: ResourceDocument): number =>
+  compareText(a.creationTimestamp ?? "", b.creationTimestamp ?? "") ||
+  compareText(a.name, b.name) ||
+  compareText(a.namespace, b.namespace);
+
+/** As the Gateway API does: the namespace comes before the name. */
+const byAgeAndPlace = (a: ResourceDocument, b: ResourceDocument): number =>
+  compareText(a.metadata.creationTimestamp ?? "", b.metadata.creationTimestamp ?? "") ||
+  compareText(a.metadata.namespace, b.metadata.namespace) ||
+  compareText(a.metadata.name, b.metadata.name);
+
+/** Not localeCompare: hosts with other locales must agree. */
+const compareText = (a: string, b: string): number => (a < b ? -1 : a > b ? 1 : 0);
+
+/** What this agent does not know closes the document, and the rest of the version is served. A server that knows what the agent lacks
+ *  has closed it already. */
+function enforceable(
+  doc: ResourceDocument,
+  problems: ProblemList,
+): ResourceDocument | readonly ResourceDocument[] {
+  const { document = [], unknown } = closedForm(doc);
+  const parts = unknown.length > 0 ? unknown : closedFor(doc);
+  if (parts.length > 0) problems.closed(titleOf(doc), parts);
+  return document;
+}
+
+/** Of each severity. Bounded: a mesh with one mistake in every resource must not fill the log or a reply. */
+export const PROBLEMS_MAX = 1000;
+
+/** Documents that a snapshot names as closed. */
+const CLOSED_MAX = 100;
+const UNKNOWN_PART =
+  "is unknown to this version, which therefore refuses more than the resource says: upgrade the agent";
+
+/** Told once each: the same rule is read again for every port and namespace it touches. */
+export class ProblemList {
+  readonly #problems = new Map<string, Problem>();
+  readonly #closed: ClosedPart[] = [];
+  #warnings = 0;
+
+  error(document: string, path: string, reason: string): void {
+    if (this.#problems.size - this.#warnings < PROBLEMS_MAX)
+      this.#problems.set(`${document} ${path} ${reason}`, {
+        document,
+        path,
+        reason,
+        severity: "error",
+      });
+  }
+
+  warn(document: string, path: string, reason: string): void {
+    const key = `${document} ${path} ${reason}`;
+    if (this.#warnings >= PROBLEMS_MAX || this.#problems.has(key)) return;
+    this.#warnings++;
+    this.#problems.set(key, { document, path, reason, severity: "warning" });
+  }
+
+  /** This version knows the document only in part, and enforces its closed form. */
+  closed(document: string, unknown: readonly string[]): void {
+    if (this.#closed.length < CLOSED_MAX) this.#closed.push({ document, unknown });
+    for (const path of unknown) this.warn(document, path, UNKNOWN_PART);
+  }
+
+  get closedParts(): readonly ClosedPart[] {
+    return this.#closed;
+  }
+
+  get all(): readonly Problem[] {
+    return [...this.#problems.values()];
+  }
+}

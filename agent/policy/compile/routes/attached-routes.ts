@@ -1,0 +1,234 @@
+// Which routes of the Gateway API are attached to which listeners and Services, and for which hosts. What is attached to nothing is told.
+import { GATEWAY_API_GROUP, type ParentRefSpec } from "../../../api/schema/route-refs.ts";
+import { type HostBook, wildcardHolds } from "../../match/hosts.ts";
+import type { RouteKind } from "../inputs/reference-grants.ts";
+import type { ProblemList, Rule, Sources } from "../inputs/sources.ts";
+import type { ServiceSource } from "../services/services.ts";
+import { type Listener, listenersOf, takesKind, takesNamespace } from "./listeners.ts";
+
+/** Fields that all kinds of routes have. */
+interface AttachedSpec {
+  readonly parentRefs?: readonly ParentRefSpec[] | undefined;
+  readonly hostnames?: readonly string[] | undefined;
+}
+export type Route<Spec> = Rule<Spec> & { readonly kind: RouteKind };
+
+export interface AttachedDeps {
+  readonly sources: Pick<Sources, "KubernetesGateway" | "ServiceEntry">;
+  readonly services: readonly ServiceSource[];
+  readonly hosts: HostBook;
+  readonly problems: ProblemList;
+}
+
+export class AttachedRoutes<Spec extends AttachedSpec> {
+  readonly #byListener = new Map<Listener["spec"], Route<Spec>[]>();
+  /** By index of the service. */
+  readonly #byService = new Map<
+    number,
+    { readonly route: Route<Spec>; readonly to: ParentRefSpec }[]
+  >();
+  readonly #listeners = new Map<string, readonly Listener[]>();
+  readonly #deps: AttachedDeps;
+
+  constructor(kind: RouteKind, routes: readonly Rule<Spec>[], deps: AttachedDeps) {
+    this.#deps = deps;
+    if (routes.length === 0) return;
+    for (const gateway of deps.sources.KubernetesGateway) {
+      this.#listeners.set(`Gateway ${gateway.namespace}/${gateway.name}`, []);
+      for (const one of listenersOf(gateway)) {
+        const { kind: of, namespace, name } = one.owner;
+        const title = `${of} ${namespace}/${name}`;
+        this.#listeners.set(title, [...(this.#listeners.get(title) ?? []), one]);
+      }
+    }
+    for (const rule of routes) {
+      const route = { ...rule, kind };
+      route.spec.parentRefs?.forEach((ref, i) => {
+        this.#attach(route, ref, `spec.parentRefs[${i}]`);
+      });
+    }
+  }
+
+  /** In the order that decides between equals. */
+  at({ spec }: Listener): readonly Route<Spec>[] {
+    return this.#byListener.get(spec) ?? [];
+  }
+
+  /** The same for callers within the mesh. */
+  ofService(
+    service: number,
+    port: { readonly port: number; readonly name: string },
+  ): Route<Spec>[] {
+    const { within = service } = this.#deps.services[service] ?? {};
+    const attached = this.#byService.get(within) ?? [];
+    const found = attached.filter(
+      ({ to }) => isWanted(to.port, port.port) && isWanted(to.sectionName, port.name),
+    );
+    return [...new Set(found.map(({ route }) => route))];
+  }
+
+  #attach(route: Route<Spec>, ref: ParentRefSpec, path: string): void {
+    const { group = GATEWAY_API_GROUP, kind = "Gateway" } = ref;
+    const isSet = kind === "ListenerSet" || (kind === "XListenerSet" && group === OLDER_GROUP);
+    if (isSet) this.#attachToListeners("ListenerSet", route, ref, path);
+    else if (group === GATEWAY_API_GROUP && kind === "Gateway")
+      this.#attachToListeners("Gateway", route, ref, path);
+    else if (group === "" && kind === "Service")
+      this.#attachToServices("Service", [ref.name], route, ref, path);
+    else if (group === "networking.istio.io" && kind === "ServiceEntry")
+      this.#attachToServices("ServiceEntry", this.#hostsOf(route, ref), route, ref, path);
+    else
+      this.#deps.problems.warn(
+        route.title,
+        `${path}.kind`,
+        `is ${kind} of group "${group}", which takes no routes here: name a Gateway, a ListenerSet or a ServiceEntry, or a Service with \`group: ""\``,
+      );
+  }
+
+  /** To all listeners that the reference names and that take the route. */
+  #attachToListeners(
+    kind: "Gateway" | "ListenerSet",
+    route: Route<Spec>,
+    ref: ParentRefSpec,
+    path: string,
+  ): void {
+    const { problems } = this.#deps;
+    const name = `${kind} ${ref.namespace ?? route.namespace}/${ref.name}`;
+    const all = this.#listeners.get(name);
+    if (all === undefined) {
+      const missing = kind === "Gateway" ? "there is none" : "no Gateway serves one";
+      const reason = `means ${name} of ${GATEWAY_API_GROUP}: ${missing}`;
+      problems.warn(route.title, `${path}.name`, reason);
+      return;
+    }
+    if (all.length === 0) {
+      problems.warn(
+        route.title,
+        `${path}.name`,
+        `means ${name}, none of whose listeners is served`,
+      );
+      return;
+    }
+    let left = all;
+    for (const [takes, at, reason] of conditions(route, ref, path, name)) {
+      const next = left.filter(takes);
+      if (next.length === 0) {
+        problems.warn(route.title, at, reason(left));
+        return;
+      }
+      left = next;
+    }
+    for (const { spec } of left) {
+      const routes = this.#byListener.get(spec) ?? [];
+      if (!routes.includes(route)) routes.push(route);
+      this.#byListener.set(spec, routes);
+    }
+  }
+
+  /** Of the ServiceEntry that the reference names. */
+  #hostsOf({ namespace: own }: Route<Spec>, { name, namespace = own }: ParentRefSpec): string[] {
+    return this.#deps.sources.ServiceEntry.filter(
+      (entry) => entry.name === name && entry.namespace === namespace,
+    ).flatMap(({ spec }) => spec.hosts);
+  }
+
+  /** `names`: of the services that the reference means. */
+  #attachToServices(
+    kind: "Service" | "ServiceEntry",
+    names: readonly string[],
+    route: Route<Spec>,
+    to: ParentRefSpec,
+    path: string,
+  ): void {
+    const { hosts, services, problems } = this.#deps;
+    const { namespace = route.namespace } = to;
+    const title = `${kind} ${namespace}/${to.name}`;
+    const found = names.flatMap((name) => hosts.find(name, namespace) ?? []);
+    const having = found.filter((index) =>
+      services[index]?.ports.some(
+        (one) => isWanted(to.port, one.port) && isWanted(to.sectionName, one.name),
+      ),
+    );
+    if (found.length === 0)
+      problems.warn(route.title, `${path}.name`, `means ${title}: there is none`);
+    else if (having.length === 0)
+      problems.warn(route.title, path, `names a port that ${title} has not`);
+    for (const index of having)
+      this.#byService.set(index, [...(this.#byService.get(index) ?? []), { route, to }]);
+  }
+}
+
+/** Of XListenerSet, which became ListenerSet. */
+const OLDER_GROUP = "gateway.networking.x-k8s.io";
+
+type Condition = readonly [
+  takes: (one: Listener) => boolean,
+  at: string,
+  /** Why none of these takes it. */
+  reason: (left: readonly Listener[]) => string,
+];
+
+function conditions(
+  route: Route<AttachedSpec>,
+  ref: ParentRefSpec,
+  path: string,
+  gateway: string,
+): readonly Condition[] {
+  const { namespace, kind } = route;
+  return [
+    [
+      ({ spec }) => isWanted(ref.sectionName, spec.name),
+      `${path}.sectionName`,
+      (left) =>
+        `is ${ref.sectionName}, and the listeners of ${gateway} are ${left.map(({ spec }) => spec.name).join(", ")}`,
+    ],
+    [
+      ({ spec }) => isWanted(ref.port, spec.port),
+      `${path}.port`,
+      () => `is ${ref.port}, where ${gateway} has no such listener`,
+    ],
+    [
+      (one) => takesKind(one, kind),
+      path,
+      () => `names ${gateway}, whose listener takes no ${kind} there`,
+    ],
+    [
+      (one) => takesNamespace(one, namespace),
+      path,
+      () =>
+        `names ${gateway}, which takes no routes of namespace ${namespace}: say so in allowedRoutes of its listener`,
+    ],
+    [
+      (one) => commonHosts(route, one).length > 0,
+      "spec.hostnames",
+      (left) => `has no host that ${gateway} has too: ${left.map(({ host }) => host).join(", ")}`,
+    ],
+  ];
+}
+
+const isWanted = <T>(wanted: T | undefined, given: T): boolean =>
+  wanted === undefined || wanted === given;
+
+/** Hosts of the route that the listener has too. Of a wildcard and a name below it, the name. */
+export function commonHosts({ spec }: Route<AttachedSpec>, { host }: Listener): string[] {
+  const own = spec.hostnames?.length ? spec.hostnames : ["*"];
+  const common = own.flatMap((written) => {
+    const name = written.toLowerCase().replace(/\.$/, "");
+    if (name === host || wildcardHolds(host, name)) return name;
+    return wildcardHolds(name, host) ? host : [];
+  });
+  return [...new Set(common)];
+}
+
+/** How exactly the route names that host: the greater comes first, also where a listener narrows a wildcard to the same name. */
+export const exactness = ({ spec }: Route<AttachedSpec>, name: string): number =>
+  Math.max(
+    0,
+    ...(spec.hostnames ?? []).map((written) => {
+      const own = written.toLowerCase().replace(/\.$/, "");
+      if (own === name && !own.startsWith("*")) return EXACT;
+      return own === name || wildcardHolds(own, name) ? own.length : 0;
+    }),
+  );
+/** More than a wildcard is long. */
+export const EXACT = 1_000;

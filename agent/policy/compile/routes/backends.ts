@@ -1,0 +1,76 @@
+// Services that routes of the Gateway API name, as clusters.
+import type { BackendRefSpec } from "../../../api/schema/route-refs.ts";
+import type { HostBook } from "../../match/hosts.ts";
+import type { ReferenceGrants, Referrer } from "../inputs/reference-grants.ts";
+import type { ProblemList } from "../inputs/sources.ts";
+import type { GatewayClient } from "../services/backend-tls.ts";
+import type { Clusters } from "../services/clusters.ts";
+import type { ServiceSource } from "../services/services.ts";
+
+/** Who calls a backend. */
+export interface Caller {
+  readonly clientNamespace: string;
+  /** Absent: a caller within the mesh. */
+  readonly gateway?: GatewayClient | undefined;
+}
+
+export interface BackendsDeps {
+  readonly services: readonly ServiceSource[];
+  readonly hosts: HostBook;
+  readonly clusters: Clusters;
+  readonly grants: ReferenceGrants;
+  readonly problems: ProblemList;
+}
+
+export class Backends {
+  readonly #deps: BackendsDeps;
+
+  constructor(deps: BackendsDeps) {
+    this.#deps = deps;
+  }
+
+  /** Index of the cluster; undefined: it is not there, or not allowed, which is told. */
+  find(
+    from: Referrer,
+    ref: BackendRefSpec,
+    path: string,
+    { clientNamespace, gateway }: Caller,
+  ): number | undefined {
+    const { clusters, services, problems } = this.#deps;
+    const service = this.#serviceOf(from, ref, path);
+    if (service === undefined) return undefined;
+    const { port } = ref;
+    const isUdp = from.kind === "UDPRoute";
+    const found = clusters.find({
+      ...{ service, port, isUdp, subset: undefined, clientNamespace, gateway },
+    });
+    const isThere = services[service]?.ports.some(
+      (one) => one.port === port && (one.protocol === "udp") === isUdp,
+    );
+    if (isThere !== true) {
+      const suiting = services[service]?.ports.filter((one) => (one.protocol === "udp") === isUdp);
+      const ports = suiting?.map((one) => one.port).join(", ") || "none";
+      const wanted = isUdp ? "no UDP port of the service" : "which the service has not";
+      problems.warn(from.title, `${path}.port`, `is ${port}, ${wanted}: ${ports}`);
+    }
+    return found;
+  }
+
+  #serviceOf(from: Referrer, ref: BackendRefSpec, path: string): number | undefined {
+    const { hosts, grants, problems } = this.#deps;
+    const { group = "", kind = "Service", name, namespace = from.namespace } = ref;
+    const tell = (field: string, reason: string): undefined => {
+      problems.warn(from.title, `${path}.${field}`, reason);
+    };
+    const isHost = group === "networking.istio.io" && kind === "Hostname";
+    if (!isHost && !(group === "" && kind === "Service"))
+      return tell("kind", `is ${kind} of group "${group}": only Service and Hostname get requests`);
+    if (!isHost && !grants.allow(from, "Service", namespace, name))
+      return tell(
+        "namespace",
+        `is ${namespace}, where no ReferenceGrant lets ${from.kind}s of ${from.namespace} name Service ${name}`,
+      );
+    const found = hosts.find(name, isHost ? from.namespace : namespace);
+    return found ?? tell("name", `means ${hosts.resolve(name, namespace)}, which does not exist`);
+  }
+}

@@ -1,0 +1,104 @@
+// TCPRoutes, TLSRoutes and UDPRoutes where connections and datagrams meet them: at the listeners of a gateway's port, and at the ports of Services.
+import type {
+  TcpRouteSpec,
+  TlsRouteSpec,
+  UdpRouteSpec,
+} from "../../../api/gateway-api/connection-route.ts";
+import { NO_HEADERS } from "../../default-route.ts";
+import type { Destination, TcpMatch, TcpRoute } from "../../routing.ts";
+import type { Sources } from "../inputs/sources.ts";
+import { gatewayClient } from "../services/backend-tls.ts";
+import type { ServiceSource } from "../services/services.ts";
+import {
+  type AttachedDeps,
+  AttachedRoutes,
+  commonHosts,
+  EXACT,
+  exactness,
+  type Route,
+} from "./attached-routes.ts";
+import { Backends, type BackendsDeps, type Caller } from "./backends.ts";
+import { byRank } from "./http-route-match.ts";
+import type { Listener } from "./listeners.ts";
+
+type ConnectionRoute = Route<TcpRouteSpec & TlsRouteSpec>;
+
+export class ConnectionRoutes {
+  readonly #tcp: AttachedRoutes<TcpRouteSpec>;
+  readonly #tls: AttachedRoutes<TlsRouteSpec>;
+  readonly #udp: AttachedRoutes<UdpRouteSpec>;
+  readonly #backends: Backends;
+  readonly #deps: Pick<BackendsDeps, "grants" | "problems">;
+
+  constructor(
+    { TCPRoute, TLSRoute, UDPRoute }: Pick<Sources, "TCPRoute" | "TLSRoute" | "UDPRoute">,
+    deps: AttachedDeps & BackendsDeps,
+  ) {
+    this.#tcp = new AttachedRoutes("TCPRoute", TCPRoute, deps);
+    this.#tls = new AttachedRoutes("TLSRoute", TLSRoute, deps);
+    this.#udp = new AttachedRoutes("UDPRoute", UDPRoute, deps);
+    this.#backends = new Backends(deps);
+    this.#deps = deps;
+  }
+
+  at(listener: Listener, clientNamespace: string): TcpRoute[] {
+    const { grants, problems } = this.#deps;
+    const isRead = listener.spec.tls?.mode !== "Passthrough"; // else clients bring their own TLS
+    const gateway = isRead ? gatewayClient(listener.gateway, grants, problems) : undefined;
+    const caller = { clientNamespace, gateway };
+    const byName = this.#tls.at(listener).flatMap((route) =>
+      commonHosts(route, listener).map((name) => ({
+        rank: [name.startsWith("*") ? name.length : EXACT, exactness(route, name)],
+        route: this.#compile(route, { serverNames: [name] }, caller),
+      })),
+    );
+    return [
+      ...byName.sort((a, b) => byRank(a.rank, b.rank)).map(({ route }) => route),
+      ...this.#tcp.at(listener).map((route) => this.#compile(route, undefined, caller)),
+    ];
+  }
+
+  /** At a listener of protocol UDP. */
+  datagramsAt(listener: Listener, clientNamespace: string): TcpRoute[] {
+    return this.#udp
+      .at(listener)
+      .map((route) => this.#compile(route, undefined, { clientNamespace }));
+  }
+
+  /** For callers within the mesh, before what the Service does by itself. */
+  ofService(
+    index: number,
+    { namespace }: ServiceSource,
+    port: { readonly port: number; readonly name: string },
+    clientNamespace: string,
+  ): { readonly tcp: TcpRoute[]; readonly tls: TcpRoute[] } {
+    const from = (route: ConnectionRoute): TcpMatch =>
+      route.namespace === namespace ? {} : { sourceNamespace: route.namespace };
+    const ownLast = (a: ConnectionRoute, b: ConnectionRoute) =>
+      Number(a.namespace === namespace) - Number(b.namespace === namespace);
+    const tcp = this.#tcp.ofService(index, port).sort(ownLast);
+    const tls = this.#tls.ofService(index, port).sort(ownLast);
+    return {
+      tcp: tcp.map((route) => this.#compile(route, from(route), { clientNamespace })),
+      tls: tls.map((route) => {
+        const serverNames = route.spec.hostnames ?? ["*"];
+        return this.#compile(route, { serverNames, ...from(route) }, { clientNamespace });
+      }),
+    };
+  }
+
+  /** A backend that cannot take its share refuses it. */
+  #compile(route: ConnectionRoute, match: TcpMatch = {}, caller: Caller): TcpRoute {
+    const [{ name, backendRefs } = { name: undefined, backendRefs: [] }] = route.spec.rules;
+    const destinations = backendRefs.map((ref, i): Destination => {
+      const path = `spec.rules[0].backendRefs[${i}]`;
+      const cluster = this.#backends.find(route, ref, path, caller);
+      return { cluster, weight: ref.weight ?? 1, headers: NO_HEADERS };
+    });
+    return {
+      name: `${route.namespace}/${route.name}:${name ?? 0}`,
+      matches: Object.keys(match).length === 0 ? [] : [match],
+      destinations: destinations.filter(({ weight }) => weight > 0),
+    };
+  }
+}

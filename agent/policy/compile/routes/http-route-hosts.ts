@@ -1,0 +1,167 @@
+// HTTPRoutes where requests meet them: at the listeners of a gateway's port, host by host, and at the ports of Services.
+import type { HttpRouteSpec } from "../../../api/gateway-api/http-route.ts";
+import { defaultHttpRoute, NO_HEADERS } from "../../default-route.ts";
+import { wildcardHolds } from "../../match/hosts.ts";
+import type { HttpMatch, HttpRoute } from "../../routing.ts";
+import type { Sources } from "../inputs/sources.ts";
+import { gatewayClient } from "../services/backend-tls.ts";
+import type { PortSource, ServiceSource } from "../services/services.ts";
+import {
+  type AttachedDeps,
+  AttachedRoutes,
+  commonHosts,
+  exactness,
+  type Route,
+} from "./attached-routes.ts";
+import { Backends, type BackendsDeps } from "./backends.ts";
+import { asHttpRoute } from "./grpc-routes.ts";
+import { byRank } from "./http-route-match.ts";
+import { type CalledAt, type RankedRoute, rankedRoutes } from "./http-route-rules.ts";
+import type { Listener } from "./listeners.ts";
+import type { Rollouts } from "./rollouts.ts";
+import { reachable } from "./routes.ts";
+import type { HostDrafts } from "./virtual-hosts.ts";
+
+type HttpRouteRule = Route<HttpRouteSpec>;
+interface RolloutDeps {
+  readonly rollouts: Pick<Rollouts, "shareRoutes">;
+}
+
+export class HttpRoutes {
+  readonly #attached: readonly AttachedRoutes<HttpRouteSpec>[];
+  readonly #backends: Backends;
+  readonly #deps: Pick<BackendsDeps, "grants" | "problems"> & RolloutDeps;
+
+  constructor(
+    { HTTPRoute, GRPCRoute }: Pick<Sources, "HTTPRoute" | "GRPCRoute">,
+    deps: AttachedDeps & BackendsDeps & RolloutDeps,
+  ) {
+    const calls = GRPCRoute.map((one) => ({ ...one, spec: asHttpRoute(one.spec) }));
+    this.#attached = [
+      new AttachedRoutes("HTTPRoute", HTTPRoute, deps),
+      new AttachedRoutes("GRPCRoute", calls, deps),
+    ];
+    this.#backends = new Backends(deps);
+    this.#deps = deps;
+  }
+
+  addTo(drafts: HostDrafts, listeners: readonly Listener[], called: CalledAt): void {
+    const { grants, problems, rollouts } = this.#deps;
+    for (const { host, owner } of listeners) drafts.add(host, owner.title, []);
+    const clientOf = ({ gateway }: Listener) => gatewayClient(gateway, grants, problems);
+    for (const own of Map.groupBy(listeners, (one) => clientOf(one).certificate).values()) {
+      const at = { ...called, gateway: own[0] && clientOf(own[0]) };
+      const ranked = new Map<HttpRouteRule, RankedRoute[]>();
+      for (const [name, routes] of this.#byHost(own, listeners)) {
+        for (const one of routes)
+          if (!ranked.has(one)) ranked.set(one, rankedRoutes(one, this.#backends, at));
+        const found = [...routes].map((route) => ({ route, exactness: exactness(route, name) }));
+        const key = found.map(({ route, exactness: exact }) => `${exact} ${route.title}`).join();
+        const merges = merged(found, (one) => ranked.get(one) ?? []);
+        drafts.add(name, key, rollouts.shareRoutes(merges, at));
+      }
+    }
+  }
+
+  /** A request belongs to the listener that names its host most exactly, and to no other. `all`: those of the port. */
+  #byHost(
+    listeners: readonly Listener[],
+    all: readonly Listener[],
+  ): Map<string, Set<HttpRouteRule>> {
+    const found = new Map<string, Set<HttpRouteRule>>();
+    const names = all.map(({ host }) => host);
+    for (const listener of listeners)
+      for (const route of this.#attached.flatMap((one) => one.at(listener)))
+        for (const name of commonHosts(route, listener))
+          if (nearest(names, name) === listener.host)
+            found.set(name, (found.get(name) ?? new Set()).add(route));
+    return found;
+  }
+
+  /** For callers within the mesh. Undefined: no HTTPRoute is attached to that port. `cluster`: the Service's own. */
+  ofService(
+    index: number,
+    { namespace }: ServiceSource,
+    port: PortSource,
+    { clientNamespace, cluster }: { readonly clientNamespace: string; readonly cluster: number },
+  ): HttpRoute[] | undefined {
+    const routes = this.#attached.flatMap((one) => one.ofService(index, port));
+    if (routes.length === 0) return undefined;
+    const at = { port: port.port, clientNamespace, service: cluster };
+    const compiled = (some: readonly HttpRouteRule[]): HttpRoute[] =>
+      merged(
+        some.map((route) => ({ route, exactness: 0 })),
+        (one) => rankedRoutes(one, this.#backends, at),
+      );
+    const own = routes.filter((one) => one.namespace === namespace);
+    const others = [...new Set(routes.map((one) => one.namespace))].filter(
+      (one) => one !== namespace,
+    );
+    return [
+      ...others.flatMap((sourceNamespace) => [
+        ...compiled(routes.filter((one) => one.namespace === sourceNamespace)).map((route) =>
+          onlyFrom(sourceNamespace, route),
+        ),
+        onlyFrom(sourceNamespace, NOTHING_MATCHED),
+      ]),
+      ...(own.length === 0 ? [defaultHttpRoute(cluster)] : compiled(own)),
+    ];
+  }
+}
+
+interface CalledRoute {
+  readonly route: HttpRouteRule;
+  /** Of its host for the one that is called. */
+  readonly exactness: number;
+}
+
+/** Rules of several routes as one list. Where there are HTTPRoutes and GRPCRoutes, gRPC calls meet the GRPCRoutes first, and other requests skip them. */
+function merged(
+  called: readonly CalledRoute[],
+  rankedOf: (route: HttpRouteRule) => readonly RankedRoute[],
+): HttpRoute[] {
+  const isMixed = new Set(called.map(({ route }) => route.kind)).size > 1;
+  const all = called.flatMap(({ route: one, exactness: exact }) => {
+    const isForCalls = isMixed && one.kind === "GRPCRoute";
+    return rankedOf(one).map(({ rank, route }) => ({
+      rank: [isForCalls ? 1 : 0, exact, ...rank],
+      route: isForCalls ? onlyCalls(route) : route,
+    }));
+  });
+  return reachable(all.sort((a, b) => byRank(a.rank, b.rank)).map(({ route }) => route));
+}
+
+const GRPC = {
+  name: "content-type",
+  match: { is: "regex", value: "application/grpc(?:[+;].*)?" },
+} as const;
+const onlyCalls = (route: HttpRoute): HttpRoute => ({
+  ...route,
+  matches: (route.matches.length === 0 ? [{}] : route.matches).map((match: HttpMatch) => ({
+    ...match,
+    headers: [...(match.headers ?? []), GRPC],
+  })),
+});
+
+/** The listener's host that names it most exactly. */
+function nearest(hosts: readonly string[], name: string): string | undefined {
+  if (hosts.includes(name)) return name;
+  const above = hosts.filter((host) => wildcardHolds(host, name));
+  return above.reduce((best, host) => (host.length > best.length ? host : best), above[0] ?? "");
+}
+
+/** A route of another namespace than its Service holds for callers of that namespace, and for no others. */
+const onlyFrom = (sourceNamespace: string, route: HttpRoute): HttpRoute => ({
+  ...route,
+  matches: (route.matches.length === 0 ? [{}] : route.matches).map((match) => ({
+    ...match,
+    sourceNamespace,
+  })),
+});
+
+const NOTHING_MATCHED: HttpRoute = {
+  name: "no-route",
+  matches: [],
+  headers: NO_HEADERS,
+  action: { is: "direct", status: 404, body: "no rule of an HTTPRoute takes this request" },
+};

@@ -1,0 +1,63 @@
+// Which requests a rule of an HTTPRoute takes, and which of several rules comes first.
+import type { HttpRouteMatchSpec } from "../../../api/gateway-api/http-route.ts";
+import type { HttpMatch, NamedMatch, StringMatch } from "../../routing.ts";
+
+/** A match as the data path reads it. A prefix by whole segments is two of them: `/a`, and all that begins with `/a/`. */
+export interface SegmentMatch {
+  readonly match: HttpMatch;
+  /** What follows the prefix in the path that matched. Undefined: there is no prefix to replace. */
+  readonly behind: "" | "/" | undefined;
+}
+
+export function segmentMatches(spec: HttpRouteMatchSpec): SegmentMatch[] {
+  const { type = "PathPrefix", value = "/" } = spec.path ?? {};
+  const rest: HttpMatch = {
+    ...(spec.method === undefined ? {} : { method: { is: "exact", value: spec.method } }),
+    ...named("headers", spec.headers, (name) => name.toLowerCase()),
+    ...named("queryParams", spec.queryParams, (name) => name),
+  };
+  if (type === "Exact")
+    return [{ match: { uri: { is: "exact", value }, ...rest }, behind: undefined }];
+  if (type === "RegularExpression")
+    return [{ match: { uri: { is: "regex", value }, ...rest }, behind: undefined }];
+  const prefix = bare(value);
+  if (prefix === "") return [{ match: rest, behind: "/" }];
+  return [
+    { match: { uri: { is: "exact", value: prefix }, ...rest }, behind: "" },
+    { match: { uri: { is: "prefix", value: `${prefix}/` }, ...rest }, behind: "/" },
+  ];
+}
+
+/** Without the slash at its end, which means nothing. */
+export const bare = (path: string): string => path.replace(/\/+$/, "");
+
+/** Of one name the first counts. */
+function named<F extends "headers" | "queryParams">(
+  field: F,
+  specs: HttpRouteMatchSpec[F],
+  nameOf: (written: string) => string,
+): { readonly [field in F]?: NamedMatch[] } {
+  const found = new Map<string, StringMatch>();
+  for (const { name, type, value } of specs ?? []) {
+    const is = type === "RegularExpression" ? "regex" : "exact";
+    if (!found.has(nameOf(name))) found.set(nameOf(name), { is, value });
+  }
+  if (found.size === 0) return {};
+  const all = [...found].map(([name, match]) => ({ name, match }));
+  return { [field]: all } as { readonly [field in F]?: NamedMatch[] };
+}
+
+/** The greater comes first, number by number. The Gateway API leaves open where regular expressions stand: here they come before `/` alone,
+ *  which takes everything. */
+export function rankOf(spec: HttpRouteMatchSpec): readonly number[] {
+  const { type = "PathPrefix", value = "/" } = spec.path ?? {};
+  const length = type === "PathPrefix" ? bare(value).length : value.length;
+  const kind = { Exact: 3, PathPrefix: length === 0 ? 0 : 2, RegularExpression: 1 }[type];
+  const method = spec.method === undefined ? 0 : 1;
+  return [kind, length, method, spec.headers?.length ?? 0, spec.queryParams?.length ?? 0];
+}
+
+export function byRank(a: readonly number[], b: readonly number[]): number {
+  const at = a.findIndex((number, i) => number !== b[i]);
+  return at < 0 ? 0 : (b[at] ?? 0) - (a[at] ?? 0);
+}

@@ -1,0 +1,273 @@
+// Rules of HTTPRoutes as routes of the data path.
+import type { HttpRouteRuleSpec, HttpRouteSpec } from "../../../api/gateway-api/http-route.ts";
+import type {
+  CorsFilterSpec,
+  FilterSpec,
+  MirrorFilterSpec,
+  PathModifierSpec,
+  RedirectFilterSpec,
+} from "../../../api/gateway-api/route-filters.ts";
+import { DEFAULT_RETRY, NO_HEADERS } from "../../default-route.ts";
+import type {
+  CorsPolicy,
+  Destination,
+  Fault,
+  ForwardAction,
+  HeaderEdit,
+  HeaderField,
+  HeaderOps,
+  HttpRoute,
+  Mirror,
+  RedirectAction,
+  RetryPolicy,
+  Rewrite,
+  StringMatch,
+} from "../../routing.ts";
+import { milliseconds } from "../services/destination-rules.ts";
+import type { Route } from "./attached-routes.ts";
+import type { Backends, Caller } from "./backends.ts";
+import { bare, rankOf, type SegmentMatch, segmentMatches } from "./http-route-match.ts";
+
+export interface RankedRoute {
+  readonly rank: readonly number[];
+  readonly route: HttpRoute;
+}
+
+/** For whom routes are made. */
+export interface CalledAt extends Caller {
+  /** The port that the client called. */
+  readonly port: number;
+  /** Cluster of the Service that was called. Absent: a Gateway was. */
+  readonly service?: number;
+}
+
+/** In the order in which they are written. */
+export function rankedRoutes(
+  rule: Route<HttpRouteSpec>,
+  backends: Backends,
+  at: CalledAt,
+): RankedRoute[] {
+  return (rule.spec.rules ?? [{}]).flatMap((spec, i) => {
+    const compiler = new RuleCompiler(rule, spec, `spec.rules[${i}]`, backends, at);
+    const name = `${rule.namespace}/${rule.name}:${spec.name ?? i}`;
+    const matches = spec.matches === undefined || spec.matches.length === 0 ? [{}] : spec.matches;
+    return matches.flatMap((one) =>
+      segmentMatches(one).map((segment) => ({
+        rank: rankOf(one),
+        route: {
+          name,
+          matches: Object.keys(segment.match).length === 0 ? [] : [segment.match],
+          action: compiler.actionFor(segment),
+          headers: compiler.headers,
+        },
+      })),
+    );
+  });
+}
+
+class RuleCompiler {
+  readonly headers: HeaderOps;
+  readonly #filters: readonly FilterSpec[];
+  /** Those that decide about URLs may be an only backend's. */
+  readonly #urls: readonly Pick<FilterSpec, "requestRedirect" | "urlRewrite">[];
+  readonly #at: CalledAt;
+  readonly #forward: HttpRoute["action"];
+  /** 500, as the Gateway API wants it; a gRPC client is told that the service is unavailable. */
+  readonly #lost: number;
+
+  constructor(
+    rule: Route<HttpRouteSpec>,
+    spec: HttpRouteRuleSpec,
+    path: string,
+    backends: Backends,
+    at: CalledAt,
+  ) {
+    this.#filters = spec.filters ?? [];
+    const [only] = spec.backendRefs ?? [];
+    this.#urls = [...this.#filters, ...(only?.weight === 0 ? [] : (only?.filters ?? []))];
+    this.#at = at;
+    this.#lost = rule.kind === "GRPCRoute" ? 503 : 500;
+    this.headers = headersOf(this.#filters);
+    const find = (ref: Parameters<Backends["find"]>[1], field: string): number | undefined =>
+      backends.find(rule, ref, `${path}.${field}`, at);
+    this.#forward = this.#url("requestRedirect")
+      ? nowhere(this.#lost)
+      : this.#forwardTo(spec, find);
+  }
+
+  #one<F extends keyof FilterSpec>(field: F): FilterSpec[F] | undefined {
+    return this.#filters.find((filter) => filter[field] !== undefined)?.[field];
+  }
+
+  #url<F extends "requestRedirect" | "urlRewrite">(field: F): FilterSpec[F] | undefined {
+    return this.#urls.find((filter) => filter[field] !== undefined)?.[field];
+  }
+
+  actionFor(segment: SegmentMatch): HttpRoute["action"] {
+    const redirect = this.#url("requestRedirect");
+    if (redirect !== undefined) return redirectOf(redirect, segment, this.#at.port);
+    const rewrite = this.#url("urlRewrite");
+    if (rewrite === undefined || this.#forward.is !== "forward") return this.#forward;
+    const path = rewrite.path && rewriteOf(rewrite.path, segment);
+    return { ...this.#forward, rewrite: { authority: rewrite.hostname, ...path } };
+  }
+
+  #forwardTo(
+    spec: HttpRouteRuleSpec,
+    find: (ref: Parameters<Backends["find"]>[1], field: string) => number | undefined,
+  ): HttpRoute["action"] {
+    const { destinations, fault } = this.#destinations(spec, find);
+    if (destinations.length === 0) return nowhere(this.#lost);
+    const { request, backendRequest } = spec.timeouts ?? {};
+    const cors = this.#one("cors");
+    const mirrors = this.#filters.flatMap(({ requestMirror }, i) =>
+      requestMirror === undefined
+        ? []
+        : mirrorOf(requestMirror, find(requestMirror.backendRef, mirrorPath(i))),
+    );
+    return {
+      is: "forward",
+      destinations,
+      timeoutMs: milliseconds(request, 0) || undefined,
+      retry: retryOf(spec.retry, milliseconds(backendRequest, 0) || undefined),
+      rewrite: undefined,
+      fault,
+      ...(mirrors.length === 0 ? {} : { mirrors }),
+      ...(cors === undefined ? {} : { cors: corsOf(cors) }),
+    };
+  }
+
+  /** Those that can take requests. The share of the others is answered with an error. */
+  #destinations(
+    { backendRefs = [] }: HttpRouteRuleSpec,
+    find: (ref: Parameters<Backends["find"]>[1], field: string) => number | undefined,
+  ): Pick<ForwardAction, "fault"> & { readonly destinations: readonly Destination[] } {
+    const { service } = this.#at;
+    if (backendRefs.length === 0 && service !== undefined)
+      return { destinations: [everythingTo(service)], fault: undefined };
+    const found = backendRefs.map((ref, i) => ({
+      cluster: find(ref, `backendRefs[${i}]`),
+      weight: ref.weight ?? 1,
+      headers: headersOf(ref.filters ?? []),
+    }));
+    const destinations = found.filter(({ cluster, weight }) => cluster !== undefined && weight > 0);
+    const sum = (all: readonly Destination[]) => all.reduce((total, one) => total + one.weight, 0);
+    const lost = 1 - sum(destinations) / sum(found);
+    const fault: Fault | undefined =
+      lost > 0 ? { abort: { status: this.#lost, percent: lost * 100 } } : undefined;
+    return { destinations, fault };
+  }
+}
+
+function retryOf(
+  spec: HttpRouteRuleSpec["retry"],
+  perTryTimeoutMs: number | undefined,
+): RetryPolicy | undefined {
+  if (spec === undefined)
+    return perTryTimeoutMs === undefined ? DEFAULT_RETRY : { ...DEFAULT_RETRY, perTryTimeoutMs };
+  const { attempts = DEFAULT_RETRY.attempts, codes: statusCodes = [], backoff } = spec;
+  return {
+    ...{ attempts, perTryTimeoutMs, statusCodes },
+    on: [
+      ...DEFAULT_RETRY.on,
+      ...(statusCodes.length > 0 ? ["retriable-status-codes" as const] : []),
+    ],
+    backoffBaseMs: milliseconds(backoff, DEFAULT_RETRY.backoffBaseMs),
+  };
+}
+
+const mirrorPath = (filter: number): string => `filters[${filter}].requestMirror.backendRef`;
+const everythingTo = (cluster: number): Destination => ({
+  cluster,
+  weight: 100,
+  headers: NO_HEADERS,
+});
+const nowhere = (status: number): HttpRoute["action"] => ({
+  is: "direct",
+  status,
+  body: "no backend of this route can take requests",
+});
+
+type Modifier = FilterSpec["requestHeaderModifier"];
+type HeaderFilters = readonly Pick<
+  FilterSpec,
+  "requestHeaderModifier" | "responseHeaderModifier"
+>[];
+
+function headersOf(filters: HeaderFilters): HeaderOps {
+  const request = filters.find((one) => one.requestHeaderModifier)?.requestHeaderModifier;
+  const response = filters.find((one) => one.responseHeaderModifier)?.responseHeaderModifier;
+  if (request === undefined && response === undefined) return NO_HEADERS;
+  return { request: editOf(request), response: editOf(response) };
+}
+
+function editOf({ set = [], add = [], remove = [] }: NonNullable<Modifier> = {}): HeaderEdit {
+  /** Of one name the first counts. */
+  const fieldsOf = (all: typeof set): HeaderField[] => {
+    const found = new Map<string, string>();
+    for (const { name, value } of all)
+      if (!found.has(name.toLowerCase())) found.set(name.toLowerCase(), value);
+    return [...found];
+  };
+  return {
+    set: fieldsOf(set),
+    add: fieldsOf(add),
+    remove: remove.map((name) => name.toLowerCase()),
+  };
+}
+
+function redirectOf(
+  { scheme, hostname, path, port, statusCode = 302 }: RedirectFilterSpec,
+  { behind }: SegmentMatch,
+  called: number,
+): RedirectAction {
+  const replaced = path?.replacePrefixMatch;
+  return {
+    is: "redirect",
+    status: statusCode,
+    authority: hostname,
+    scheme,
+    port: port ?? (scheme === undefined ? called : "from_protocol_default"),
+    ...(path?.replaceFullPath === undefined ? {} : { uri: path.replaceFullPath }),
+    ...(replaced === undefined ? {} : { prefixRewrite: prefixFor(replaced, behind) }),
+  };
+}
+
+const rewriteOf = (path: PathModifierSpec, { behind }: SegmentMatch): Rewrite => {
+  const { replaceFullPath: full, replacePrefixMatch: prefix = "" } = path;
+  // A plain uri would replace the prefix alone.
+  return full === undefined
+    ? { uri: prefixFor(prefix, behind) }
+    : { uriRegex: { match: "^.*$", rewrite: full.replaceAll("\\", "\\\\") } };
+};
+
+/** What stands for the prefix that was matched, and for the slash behind it. */
+const prefixFor = (written: string, behind: SegmentMatch["behind"]): string =>
+  `${bare(written)}${behind ?? ""}` || "/";
+
+function mirrorOf(
+  { percent = 100, fraction }: MirrorFilterSpec,
+  cluster: number | undefined,
+): Mirror[] {
+  const share = fraction && (fraction.numerator / (fraction.denominator ?? 100)) * 100;
+  const copied = share ?? percent;
+  return copied === 0 || cluster === undefined ? [] : [{ cluster, percent: copied }];
+}
+
+function corsOf(spec: CorsFilterSpec): CorsPolicy {
+  const text = (words: readonly string[] | undefined): string => (words ?? []).join(",");
+  return {
+    origins: (spec.allowOrigins ?? []).map(originMatch),
+    methods: text(spec.allowMethods),
+    headers: text(spec.allowHeaders),
+    exposed: text(spec.exposeHeaders),
+    maxAge: `${spec.maxAge ?? 5}`,
+    credentials: spec.allowCredentials === true,
+    forwardsUnmatched: false,
+  };
+}
+
+const originMatch = (origin: string): StringMatch =>
+  origin === "*" || !origin.includes("*")
+    ? { is: "exact", value: origin }
+    : { is: "regex", value: origin.replaceAll(".", "\\.").replace("*", ".+") };

@@ -1,0 +1,108 @@
+// Listeners of the Gateway API's Gateways as servers of Istio's Gateway: how their TLS is ended, and which certificates they may use for that.
+
+import type { ClientValidationSpec } from "../../../api/gateway-api/listener-tls.ts";
+import type { GatewayServerSpec } from "../../../api/networking/gateway.ts";
+import type { GatewayTlsSpec } from "../../../api/networking/gateway-tls.ts";
+import { CIPHER_SUITES, suitesIn, TERMINATE_MODE } from "../../../api/schema/policy-values.ts";
+import type { ReferenceGrants, Referrer } from "../inputs/reference-grants.ts";
+import type { ProblemList } from "../inputs/sources.ts";
+import type { Listener } from "./listeners.ts";
+
+/** Undefined: the listener may use none of its certificates, or of the authorities that it names for clients. That is told. */
+export function serverOf(
+  listener: Listener,
+  grants: ReferenceGrants,
+  problems: ProblemList,
+): GatewayServerSpec | undefined {
+  const { at, spec, host } = listener;
+  const { name, port, protocol, tls } = spec;
+  const server = { port: { number: port, name, protocol }, hosts: [host] };
+  if (tls === undefined) return server;
+  if (tls.mode === "Passthrough") return { ...server, tls: { mode: "PASSTHROUGH" } };
+  const { [TERMINATE_MODE]: wanted, [CIPHER_SUITES]: suites } = tls.options ?? {};
+  if (wanted === "ISTIO_MUTUAL") return { ...server, tls: { mode: wanted } };
+  const { owner: from } = listener;
+  const allowed = (refs: readonly CertificateRef[], path: string, by: Referrer = from): string[] =>
+    refs.flatMap((ref, i) =>
+      isCertificateAllowed(by, ref, `${path}[${i}].namespace`, grants, problems) ? ref.name : [],
+    );
+  const place = `spec.listeners[${at}].tls`;
+  const credentialNames = allowed(tls.certificateRefs ?? [], `${place}.certificateRefs`);
+  if (credentialNames.length === 0) return undefined;
+  const { validation, path, by } = validationOf(listener, place);
+  const authorities =
+    validation === undefined
+      ? credentialNames.slice(0, 1)
+      : allowed(validation.caCertificateRefs, `${path}.caCertificateRefs`, by);
+  if (authorities.length === 0) return undefined;
+  const asks =
+    wanted === undefined || wanted === "SIMPLE" ? MODES[modeOf(validation)] : { mode: wanted };
+  return {
+    ...server,
+    tls: {
+      credentialNames,
+      ...asks,
+      ...(asks.mode === "SIMPLE" ? {} : { caCertCredentialNames: authorities }),
+      ...(suites === undefined ? {} : { cipherSuites: suitesIn(suites) }),
+    },
+  };
+}
+
+const modeOf = (validation?: ClientValidationSpec): keyof typeof MODES =>
+  validation === undefined ? "AllowAll" : (validation.mode ?? "AllowValidOnly");
+
+const MODES = {
+  AllowAll: { mode: "SIMPLE" },
+  AllowValidOnly: { mode: "MUTUAL" },
+  AllowInsecureFallback: { mode: "OPTIONAL_MUTUAL", insecureSkipVerify: true },
+} as const satisfies Readonly<Record<string, GatewayTlsSpec>>;
+
+interface Validation {
+  readonly validation: ClientValidationSpec | undefined;
+  readonly path: string;
+  /** The resource that says so. */
+  readonly by: Referrer;
+}
+
+/** What the listener asks of its clients' certificates: its own word, its port's, or the Gateway's. */
+function validationOf({ gateway, owner, spec }: Listener, place: string): Validation {
+  const { frontendValidation } = spec.tls ?? {};
+  if (frontendValidation !== undefined)
+    return { validation: frontendValidation, path: `${place}.frontendValidation`, by: owner };
+  const { frontend } = gateway.spec.tls ?? {};
+  const path = "spec.tls.frontend";
+  const by = { ...gateway, kind: "Gateway" } as const;
+  if (spec.protocol !== "HTTPS") return { validation: undefined, path, by };
+  const ports = frontend?.perPort ?? [];
+  const own = ports.findIndex(({ port }) => port === spec.port);
+  return own < 0
+    ? { validation: frontend?.default.validation, path: `${path}.default.validation`, by }
+    : {
+        validation: ports[own]?.tls.validation,
+        path: `${path}.perPort[${own}].tls.validation`,
+        by,
+      };
+}
+
+interface CertificateRef {
+  readonly kind?: "Secret" | "ConfigMap" | undefined;
+  readonly name: string;
+  readonly namespace?: string | undefined;
+}
+
+/** Where it is not, that is told. */
+export function isCertificateAllowed(
+  from: Referrer,
+  { kind = "Secret", name, namespace: theirs = from.namespace }: CertificateRef,
+  path: string,
+  grants: ReferenceGrants,
+  problems: ProblemList,
+): boolean {
+  if (grants.allow(from, kind, theirs, name)) return true;
+  problems.warn(
+    from.title,
+    path,
+    `is ${theirs}, where no ReferenceGrant lets ${from.kind}s of ${from.namespace} name ${kind} ${name}`,
+  );
+  return false;
+}

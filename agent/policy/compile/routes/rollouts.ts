@@ -1,0 +1,196 @@
+// Rollouts, as routes carry them out: whatever a route sends to the old version, or to its service as a whole, is divided between both. A
+// route's own weights between the two do not count meanwhile; what it sends to the new version alone stays (testers, by header).
+import type { RolloutSpec } from "../../../api/ironmesh/rollout.ts";
+import type { HostBook } from "../../match/hosts.ts";
+import { ROLLOUT_COUNTERS } from "../../rollout-counters.ts";
+import type { Destination, HttpRoute, Rollout } from "../../routing.ts";
+import { SLOTS_PER_BLOCK, type SlotDraft } from "../inputs/allocators.ts";
+import type { ProblemList, Rule } from "../inputs/sources.ts";
+import type { Clusters } from "../services/clusters.ts";
+import type { ServiceSource } from "../services/services.ts";
+import type { Caller } from "./backends.ts";
+
+const BLOCKS = Math.ceil(ROLLOUT_COUNTERS / SLOTS_PER_BLOCK);
+
+interface Deps {
+  readonly services: readonly ServiceSource[];
+  readonly hosts: HostBook;
+  readonly clusters: Clusters;
+  readonly slots: SlotDraft;
+  readonly problems: ProblemList;
+}
+
+interface Version {
+  /** Index into the services. */
+  readonly service: number;
+  readonly subset: string | undefined;
+}
+
+interface Shift {
+  readonly title: string;
+  readonly from: Version;
+  readonly to: Version;
+  readonly percent: number;
+  /** Index into `running`; undefined: all requests go to one version. */
+  readonly at: number | undefined;
+}
+
+export class Rollouts {
+  /** With requests for both versions. */
+  readonly running: Rollout[] = [];
+  readonly #deps: Deps;
+  readonly #shifts: Shift[] = [];
+
+  constructor(rules: readonly Rule<RolloutSpec>[], deps: Deps) {
+    this.#deps = deps;
+    for (const rule of rules) this.#add(rule);
+  }
+
+  #add(rule: Rule<RolloutSpec>): void {
+    const { problems } = this.#deps;
+    const from = this.#version(rule, "from");
+    const to = this.#version(rule, "to");
+    if (from === undefined || to === undefined) return;
+    const other = this.#shifts.find((one) => one.from.service === from.service);
+    if (other !== undefined) {
+      const reason = `has a Rollout already: this one does nothing until ${other.title} is deleted`;
+      problems.warn(rule.title, "spec.from.host", reason);
+      return;
+    }
+    const percent = rule.status?.weight ?? 0;
+    const at = percent > 0 && percent < 100 ? this.#run(rule, percent) : undefined;
+    this.#shifts.push({ title: rule.title, from, to, percent, at });
+  }
+
+  #version(
+    { title, namespace, spec }: Rule<RolloutSpec>,
+    side: "from" | "to",
+  ): Version | undefined {
+    const { hosts, problems, services } = this.#deps;
+    const { host, subset } = spec[side];
+    const service = hosts.find(host, namespace);
+    if (service === undefined) {
+      const means = hosts.resolve(host, namespace);
+      problems.warn(title, `spec.${side}.host`, `means ${means}, and there is no such service`);
+    } else if (services[service]?.ports.every(({ protocol }) => !isHttp(protocol)) === true)
+      problems.warn(title, `spec.${side}.host`, "has no HTTP port: only requests are shifted");
+    return service === undefined ? undefined : { service, subset };
+  }
+
+  /** Undefined: without its counters nothing would stop a bad version, so it gets nothing. */
+  #run(
+    { namespace, name, title, spec, status }: Rule<RolloutSpec>,
+    percent: number,
+  ): number | undefined {
+    const sinceMs = status?.sinceMs ?? 0;
+    const key = `rollout|${namespace}/${name}|${sinceMs}`;
+    const taken = Array.from({ length: BLOCKS }, (_, i) => this.#deps.slots.take(`${key}|${i}`));
+    const blocks = taken.filter((one) => one !== undefined);
+    if (blocks.length < BLOCKS) {
+      this.#deps.problems.warn(title, "", "finds no shared counter left on this agent");
+      return undefined;
+    }
+    const { cookie } = spec;
+    this.running.push({
+      name: `${namespace}/${name}`,
+      sinceMs,
+      percent,
+      ...(cookie === undefined ? {} : { cookie }),
+      slots: blocks
+        .flatMap((first) => Array.from({ length: SLOTS_PER_BLOCK }, (_, i) => first + i))
+        .slice(0, ROLLOUT_COUNTERS),
+    });
+    return this.running.length - 1;
+  }
+
+  shareRoutes(routes: readonly HttpRoute[], caller: Caller): readonly HttpRoute[] {
+    if (this.#shifts.length === 0) return routes;
+    return routes.map((route) => {
+      const { action } = route;
+      if (action.is !== "forward") return route;
+      const destinations = this.#share(action.destinations, caller);
+      return { ...route, action: { ...action, destinations } };
+    });
+  }
+
+  /** As many as before: how a route's headers are edited depends on that. */
+  #share(destinations: readonly Destination[], caller: Caller): readonly Destination[] {
+    return this.#shifts.reduce<readonly Destination[]>(
+      (shared, shift) => this.#shareOne(shared, shift, caller),
+      destinations,
+    );
+  }
+
+  #shareOne(
+    destinations: readonly Destination[],
+    shift: Shift,
+    caller: Caller,
+  ): readonly Destination[] {
+    const { clusters } = this.#deps.clusters;
+    const { from, to } = shift;
+    const of = ({ cluster }: Destination) => clusters[cluster ?? -1];
+    const isOld = (one: Destination): boolean => {
+      const found = of(one);
+      return (
+        found?.service === from.service &&
+        (found.subset === undefined || found.subset === from.subset)
+      );
+    };
+    const isNew = (one: Destination): boolean =>
+      !isOld(one) && of(one)?.service === to.service && of(one)?.subset === to.subset;
+    const first = destinations.find(isOld);
+    if (first === undefined) return destinations;
+    const given = destinations.find(isNew);
+    const port = of(first)?.port ?? 0;
+    const old = this.#cluster(from, port, caller);
+    const next = this.#cluster(to, port, caller);
+    if (old === undefined || next === undefined) {
+      const side = old === undefined ? "from" : "to";
+      const reason = "is not declared by any DestinationRule: no request is shifted";
+      this.#deps.problems.warn(shift.title, `spec.${side}.subset`, reason);
+      return destinations;
+    }
+    // A version without endpoints gets nothing, as long as the other one has some.
+    const [hasOld, hasNew] = [old, next].map(this.#hasEndpoints);
+    const share = hasOld === hasNew ? shift : { percent: hasNew === true ? 100 : 0, at: undefined };
+    if (hasNew === false)
+      this.#deps.problems.warn(
+        shift.title,
+        "spec.to",
+        "has no endpoint yet, so it gets no request",
+      );
+    // The route's own share for the new version returns to the old one first. The sum is then divided.
+    const back = destinations.filter(isNew).reduce((sum, { weight }) => sum + weight, 0);
+    return destinations.map((one) => {
+      if (isNew(one)) return { ...one, weight: 0 };
+      if (!isOld(one)) return one;
+      const weight = one === first ? one.weight + back : one.weight;
+      return divided({ ...one, weight }, { ...(given ?? one), cluster: next, weight }, old, share);
+    });
+  }
+
+  readonly #hasEndpoints = (cluster: number): boolean => {
+    const { endpoints = [], isOriginalDst } = this.#deps.clusters.clusters[cluster] ?? {};
+    return endpoints.length > 0 || isOriginalDst === true;
+  };
+
+  #cluster({ service, subset }: Version, called: number, caller: Caller) {
+    const { services, clusters } = this.#deps;
+    const ports = (services[service]?.ports ?? []).filter(({ protocol }) => isHttp(protocol));
+    const port = ports.length === 1 ? (ports[0]?.port ?? called) : called;
+    return clusters.find({ service, port, isUdp: false, subset, ...caller });
+  }
+}
+
+function divided(
+  one: Destination,
+  next: Destination,
+  old: number,
+  { percent, at }: Pick<Shift, "percent" | "at">,
+): Destination {
+  if (percent === 100) return next;
+  if (at === undefined) return { ...one, cluster: old };
+  return { ...one, cluster: old, rollout: { at, to: { ...next, rollout: { at } } } };
+}
+
+const isHttp = (protocol: string): boolean => protocol !== "tcp" && protocol !== "udp";

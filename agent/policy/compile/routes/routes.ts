@@ -1,0 +1,484 @@
+// Routes of a service port from the VirtualServices that name its host.
+// https://istio.io/latest/docs/reference/config/networking/virtual-service/
+
+import type { HttpMatchSpec } from "../../../api/networking/http-match.ts";
+import type {
+  DestinationSpec,
+  HttpRouteSpec,
+  TcpRouteSpec,
+  TlsRouteSpec,
+} from "../../../api/networking/virtual-service.ts";
+import { defaultHttpRoute, defaultTcpRoute, NO_HEADERS } from "../../default-route.ts";
+import { isExportedTo } from "../../match/exported.ts";
+import { type HostBook, wildcardHolds } from "../../match/hosts.ts";
+import type { Labels } from "../../match/labels.ts";
+import { labelsHold } from "../../match/labels.ts";
+import type {
+  Destination,
+  HttpMatch,
+  HttpRoute,
+  Mirror,
+  TcpMatch,
+  TcpRoute,
+} from "../../routing.ts";
+import type { PortView } from "../../snapshot.ts";
+import type { WholeVirtualService } from "../inputs/delegates.ts";
+import type { ProblemList, Rule } from "../inputs/sources.ts";
+import type { Clusters } from "../services/clusters.ts";
+import { milliseconds } from "../services/destination-rules.ts";
+import type { PortSource, ServiceSource } from "../services/services.ts";
+import type { ConnectionRoutes } from "./connection-routes.ts";
+import type { HttpRoutes } from "./http-route-hosts.ts";
+import type { Rollouts } from "./rollouts.ts";
+import {
+  authorityIn,
+  compileCors,
+  compileDirectResponse,
+  compileFault,
+  compileHeaders,
+  compileMatch,
+  compileRedirect,
+  compileRetry,
+  compileRewrite,
+} from "./route-fields.ts";
+
+type VirtualService = Rule<WholeVirtualService>;
+
+interface RoutesDeps {
+  readonly services: readonly ServiceSource[];
+  readonly hosts: HostBook;
+  readonly clusters: Clusters;
+  readonly rollouts: Rollouts;
+  readonly problems: ProblemList;
+  readonly httpRoutes: HttpRoutes;
+  readonly connectionRoutes: ConnectionRoutes;
+}
+
+/** For whom a port's routes are made. */
+interface Asked {
+  readonly port: Pick<PortSource, "port">;
+  readonly clientNamespace: string;
+  /** Absent: for callers within the mesh. */
+  readonly gateway?: AskingGateway;
+}
+
+interface AskingGateway {
+  /** `NAMESPACE/NAME` */
+  readonly name: string;
+  /** The workload that serves it. */
+  readonly client: { readonly namespace: string; readonly labels: Labels };
+}
+
+const MESH = "mesh";
+/** Forms of a name in `gateways`: `NAME`, `NAMESPACE/NAME`, or as in older Istios `NAME.NAMESPACE.svc.cluster.local`. */
+export function nameAt(gateway: string, namespace: string): string {
+  if (gateway === MESH || gateway.includes("/")) return gateway;
+  const [name, of = namespace] = gateway.split(".");
+  return `${of}/${name}`;
+}
+/** Whether the rule holds at that gateway, or for `mesh`. */
+export const boundTo = ({ spec, namespace }: VirtualService, gateway: string): boolean =>
+  spec.gateways === undefined || spec.gateways.length === 0
+    ? gateway === MESH
+    : spec.gateways.some((one) => nameAt(one, namespace) === gateway);
+
+const isSeen = ({ spec, namespace }: VirtualService, client: string): boolean =>
+  isExportedTo(client, namespace, spec.exportTo);
+/** Wherever the other is seen, the first is, too. */
+const hides = ({ spec, namespace }: VirtualService, other: VirtualService): boolean =>
+  spec.exportTo === undefined ||
+  spec.exportTo.includes("*") ||
+  (namespace === other.namespace && `${spec.exportTo}` === `${other.spec.exportTo}`);
+
+export class Routes {
+  readonly #exact = new Map<string, VirtualService[]>();
+  /** Longest pattern first, so that the most specific host wins. */
+  readonly #wildcards: { readonly pattern: string; readonly rules: VirtualService[] }[] = [];
+  readonly #deps: RoutesDeps;
+  readonly #rules: readonly VirtualService[];
+
+  /** The rules come in the order that decides between equals. */
+  constructor(rules: readonly VirtualService[], deps: RoutesDeps) {
+    this.#deps = deps;
+    this.#rules = rules;
+    for (const rule of rules)
+      if (boundTo(rule, MESH)) for (const i of rule.spec.hosts.keys()) this.#add(rule, i);
+    this.#wildcards.sort((a, b) => b.pattern.length - a.pattern.length);
+  }
+
+  /** Undefined when the port is gone, which cannot be for a port of the service. */
+  compilePort(service: number, port: PortSource, clientNamespace: string): PortView | undefined {
+    const cluster = this.#deps.clusters.find({
+      service,
+      port: port.port,
+      isUdp: port.protocol === "udp",
+      subset: undefined,
+      clientNamespace,
+    });
+    const source = this.#deps.services[service];
+    if (cluster === undefined || source === undefined) return undefined;
+    // No VirtualService speaks of datagrams (Istio's do not either).
+    if (port.protocol === "udp") return { httpRoutes: [], tcpRoutes: [], cluster };
+    const rules = this.#rulesFor(source.host, clientNamespace);
+    const asked = { port, clientNamespace };
+    const { connectionRoutes } = this.#deps;
+    const connections = connectionRoutes.ofService(service, source, port, clientNamespace);
+    const attached = () =>
+      this.#deps.httpRoutes.ofService(service, source, port, { clientNamespace, cluster });
+    const httpRoutes =
+      port.protocol === "tcp"
+        ? []
+        : (this.#httpRoutes(rules, asked) ?? attached() ?? [defaultHttpRoute(cluster)]);
+    return {
+      httpRoutes: this.#deps.rollouts.shareRoutes(httpRoutes, { clientNamespace }),
+      tcpRoutes: this.#tcpRoutes(rules, asked, cluster, connections.tcp),
+      ...(port.isTls === true ? this.#tlsRoutes(rules, asked, connections.tls) : {}),
+      cluster,
+    };
+  }
+
+  /** Of one VirtualService, at a gateway. */
+  httpAt(rule: VirtualService, asked: Asked): HttpRoute[] {
+    return this.#httpRoutesOf(rule, asked);
+  }
+  tcpAt(rule: VirtualService, asked: Asked): TcpRoute[] {
+    return this.#tcpRoutesOf(rule, asked);
+  }
+  tlsAt(rule: VirtualService, asked: Asked): TcpRoute[] {
+    return this.#tlsRoutesOf(rule, asked);
+  }
+
+  #add(rule: VirtualService, at: number): void {
+    const { hosts, problems } = this.#deps;
+    const host = hosts.resolve(rule.spec.hosts[at] ?? "", rule.namespace);
+    if (host.startsWith("*")) {
+      const known = this.#wildcards.find(({ pattern }) => pattern === host);
+      if (known === undefined) this.#wildcards.push({ pattern: host, rules: [rule] });
+      else known.rules.push(rule);
+      return;
+    }
+    this.#tellIfIdle(rule, host, `spec.hosts[${at}]`);
+    const known = this.#exact.get(host);
+    const first = known?.find((one) => one.spec.http !== undefined && hides(one, rule));
+    if (first !== undefined && first !== rule && rule.spec.http !== undefined)
+      problems.warn(
+        rule.title,
+        `spec.hosts[${at}]`,
+        `is taken by the http rules of ${first.title}, which is older, or first by name; these hold only for ports those leave out`,
+      );
+    if (known === undefined) this.#exact.set(host, [rule]);
+    else if (!known.includes(rule)) known.push(rule);
+  }
+
+  /** A rule that touches no traffic at all is most likely a mistake. */
+  #tellIfIdle({ title, namespace, spec }: VirtualService, host: string, path: string): void {
+    const { hosts, services, problems } = this.#deps;
+    const found = hosts.find(host, namespace);
+    if (found === undefined) {
+      const wider = services.find((one) => wildcardHolds(one.host, host));
+      const reason =
+        wider === undefined
+          ? "and there is no such service: nobody can call it"
+          : `which is part of ${wider.host}, and no connection to its ports says a name: write a ServiceEntry for ${host} with \`addresses\`, or the rules hold for no call`;
+      problems.warn(title, path, `means ${host}, ${reason}`);
+      return;
+    }
+    const ports = services[found]?.ports ?? [];
+    const protocols = ports.map((port) => port.protocol);
+    if (spec.tls !== undefined && !ports.some(({ isTls }) => isTls))
+      problems.warn(
+        title,
+        path,
+        `has \`tls\` rules that never hold: no port of ${host} is of protocol TLS or HTTPS`,
+      );
+    for (const [is, rules] of [
+      ["tcp", spec.http],
+      ["http", spec.tcp],
+    ] as const)
+      if (rules !== undefined && protocols.every((protocol) => [is, "udp"].includes(protocol)))
+        problems.warn(
+          title,
+          path,
+          `has rules that never hold: all ports of ${host} are ${[...new Set(protocols)].join(" or ")}`,
+        );
+  }
+
+  /** Of those that the clients see: the rules for the most specific host. */
+  #rulesFor(host: string, client: string): readonly VirtualService[] {
+    const seen = (rules: readonly VirtualService[] = []): readonly VirtualService[] =>
+      rules.every((rule) => isSeen(rule, client))
+        ? rules
+        : rules.filter((rule) => isSeen(rule, client));
+    const exact = seen(this.#exact.get(host));
+    if (exact.length > 0) return exact;
+    for (const { pattern, rules } of this.#wildcards)
+      if (wildcardHolds(pattern, host) && seen(rules).length > 0) return seen(rules);
+    return [];
+  }
+
+  /** Whether `exportTo` makes a difference between clients of the two namespaces. */
+  differFor(client: string, other: string, host?: string): boolean {
+    if (host === undefined)
+      return this.#rules.some((rule) => isSeen(rule, client) !== isSeen(rule, other));
+    const [own, others] = [this.#rulesFor(host, client), this.#rulesFor(host, other)];
+    return own.length !== others.length || own.some((rule, i) => rule !== others[i]);
+  }
+
+  /** One VirtualService per host and port: the first that has http rules for it. */
+  #httpRoutes(rules: readonly VirtualService[], asked: Asked): HttpRoute[] | undefined {
+    for (const rule of rules) {
+      const routes = this.#httpRoutesOf(rule, asked);
+      if (routes.length > 0) return routes;
+    }
+    return undefined;
+  }
+
+  #httpRoutesOf(rule: VirtualService, asked: Asked): HttpRoute[] {
+    const routes = (rule.spec.http ?? []).flatMap((spec, i) => {
+      const matches = httpMatchesAt(spec, rule, asked);
+      if (matches.length === 0) return [];
+      const action = this.#action(rule, spec, `spec.http[${i}]`, asked);
+      const headers = compileHeaders(spec.headers);
+      const title = `${rule.namespace}/${rule.name}:${spec.name || i}`;
+      return matches.map(({ match, name, statPrefix }) => ({
+        name: name ? `${title}.${name}` : title,
+        matches: Object.keys(match).length === 0 ? [] : [match],
+        action,
+        headers,
+        ...(statPrefix === undefined ? {} : { statPrefix }),
+      }));
+    });
+    return reachable(routes);
+  }
+
+  #action(
+    rule: VirtualService,
+    spec: HttpRouteSpec,
+    path: string,
+    asked: Asked,
+  ): HttpRoute["action"] {
+    const cors = spec.corsPolicy === undefined ? {} : { cors: compileCors(spec.corsPolicy) };
+    if (spec.redirect !== undefined)
+      return { ...compileRedirect(spec.redirect, asked.port.port), ...cors };
+    if (spec.directResponse !== undefined)
+      return { ...compileDirectResponse(spec.directResponse), ...cors };
+    for (const kind of ["delay", "abort"] as const)
+      if (isForNobody(spec.fault?.[kind]))
+        this.#deps.problems.warn(
+          rule.title,
+          `${path}.fault.${kind}`,
+          "happens to nobody: write `percentage: {value: 100}` for everybody",
+        );
+    return {
+      is: "forward",
+      destinations: this.#destinations(rule, spec.route ?? [], `${path}.route`, asked),
+      timeoutMs: milliseconds(spec.timeout, undefined),
+      retry: compileRetry(spec.retries),
+      rewrite: compileRewrite(spec),
+      fault: compileFault(spec.fault),
+      ...this.#mirrors(rule, spec, path, asked),
+      ...cors,
+    };
+  }
+
+  /** Without a percentage every request is copied, with 0 none. */
+  #mirrors(
+    rule: VirtualService,
+    spec: HttpRouteSpec,
+    path: string,
+    asked: Asked,
+  ): { readonly mirrors?: Mirror[] } {
+    const { mirror, mirrors: others = [], mirrorPercentage } = spec;
+    const older = spec.mirrorPercent ?? spec.mirror_percent;
+    const percent = mirrorPercentage === undefined ? older : (mirrorPercentage.value ?? 0);
+    const all = [
+      ...(mirror === undefined ? [] : [{ to: mirror, percent, at: "mirror" }]),
+      ...others.map(({ destination, percentage }, i) => ({
+        to: destination,
+        percent: percentage === undefined ? undefined : (percentage.value ?? 0),
+        at: `mirrors[${i}].destination`,
+      })),
+    ].filter((one) => one.percent !== 0);
+    if (all.length === 0) return {};
+    return {
+      mirrors: all.map((one) => ({
+        cluster: this.#cluster(rule, one.to, `${path}.${one.at}`, asked),
+        percent: one.percent ?? 100,
+      })),
+    };
+  }
+
+  /** The rules of all VirtualServices for the host in turn; what none matches goes to the service itself, as in Istio. */
+  #tcpRoutes(
+    rules: readonly VirtualService[],
+    asked: Asked,
+    cluster: number,
+    attached: readonly TcpRoute[],
+  ): TcpRoute[] {
+    const routes = rules.flatMap((rule) => this.#tcpRoutesOf(rule, asked));
+    return reachable([...routes, ...attached, defaultTcpRoute(cluster)]);
+  }
+
+  #tcpRoutesOf(rule: VirtualService, asked: Asked): TcpRoute[] {
+    return (rule.spec.tcp ?? []).flatMap((spec, i) => {
+      const matches = tcpMatchesAt(spec, rule, asked);
+      if (matches.length === 0) return [];
+      const name = `${rule.namespace}/${rule.name}:${i}`;
+      const destinations = this.#destinations(rule, spec.route, `spec.tcp[${i}].route`, asked);
+      return matches.map((match) => ({
+        name,
+        matches: Object.keys(match).length === 0 ? [] : [match],
+        destinations,
+      }));
+    });
+  }
+
+  /** Absent where no VirtualService has any. Nothing is added to them: what they do not name is refused, as in Istio. */
+  #tlsRoutes(
+    rules: readonly VirtualService[],
+    asked: Asked,
+    attached: readonly TcpRoute[],
+  ): Pick<PortView, "tlsRoutes"> {
+    const routes = [...rules.flatMap((rule) => this.#tlsRoutesOf(rule, asked)), ...attached];
+    return routes.length === 0 ? {} : { tlsRoutes: routes };
+  }
+
+  #tlsRoutesOf(rule: VirtualService, asked: Asked): TcpRoute[] {
+    return (rule.spec.tls ?? []).flatMap((spec, i) => {
+      this.#tellStrangeNames(rule, spec, `spec.tls[${i}]`);
+      const matches = spec.match.filter((match) => isFor(match, rule, asked));
+      if (matches.length === 0) return [];
+      const name = `${rule.namespace}/${rule.name}:${i}`;
+      const destinations = this.#destinations(rule, spec.route, `spec.tls[${i}].route`, asked);
+      return matches.map((match) => ({
+        name,
+        matches: [{ serverNames: match.sniHosts.map(lowerCase), ...connectionMatch(match) }],
+        destinations,
+      }));
+    });
+  }
+
+  /** Istio's rule too: a VirtualService speaks for its own hosts only. Any name of theirs will do. */
+  #tellStrangeNames(
+    { title, namespace, spec }: VirtualService,
+    { match }: TlsRouteSpec,
+    path: string,
+  ) {
+    const { hosts, problems } = this.#deps;
+    const own = spec.hosts.map((host) => hosts.resolve(host, namespace));
+    match.forEach(({ sniHosts }, i) => {
+      sniHosts.forEach((written, j) => {
+        const name = hosts.resolve(written, namespace);
+        if (own.includes(name) || own.some((host) => wildcardHolds(host, name))) return;
+        const at = `${path}.match[${i}].sniHosts[${j}]`;
+        problems.error(title, at, `is ${written}, which is within none of this resource's hosts`);
+      });
+    });
+  }
+
+  #destinations(
+    rule: VirtualService,
+    specs: readonly DestinationOf[],
+    path: string,
+    asked: Asked,
+  ): Destination[] {
+    return specs.map((spec, i) => ({
+      cluster: this.#cluster(rule, spec.destination, `${path}[${i}].destination`, asked),
+      weight: specs.length === 1 ? 100 : (spec.weight ?? 0),
+      headers: spec.headers === undefined ? NO_HEADERS : compileHeaders(spec.headers),
+      ...(authorityIn(spec.headers) === undefined ? {} : { authority: authorityIn(spec.headers) }),
+    }));
+  }
+
+  /** Undefined: nobody to send to (503, NC), told once. */
+  #cluster(
+    { title, namespace }: VirtualService,
+    { host, subset, port }: DestinationSpec,
+    path: string,
+    { port: called, clientNamespace }: Asked,
+  ): number | undefined {
+    const { hosts, services, clusters, problems } = this.#deps;
+    const service = hosts.find(host, namespace);
+    if (service === undefined) {
+      const means = hosts.resolve(host, namespace);
+      problems.warn(title, `${path}.host`, `means ${means}, and there is no such service`);
+      return undefined;
+    }
+    const ports = (services[service]?.ports ?? []).filter(({ protocol }) => protocol !== "udp");
+    const only = ports.length === 1 ? ports[0]?.port : undefined;
+    const number = port?.number ?? only ?? called.port;
+    const wanted = { service, port: number, isUdp: false, subset, clientNamespace };
+    const found = clusters.find(wanted);
+    if (found !== undefined) return found;
+    if (!ports.some((p) => p.port === number))
+      problems.warn(title, `${path}.port`, `is ${number}, which the service does not have`);
+    else problems.warn(title, `${path}.subset`, `is ${subset}, ${clusters.whyWithout(wanted)}`);
+    return undefined;
+  }
+}
+
+const isForNobody = (
+  fault: { readonly percentage?: unknown; readonly percent?: number | undefined } | undefined,
+): boolean => fault !== undefined && fault.percentage === undefined && fault.percent === undefined;
+
+/** Nothing is asked after a route that takes everything. */
+export function reachable<R extends HttpRoute | TcpRoute>(routes: R[]): R[] {
+  const last = routes.findIndex(({ matches }) => matches.length === 0);
+  return last < 0 ? routes : routes.slice(0, last + 1);
+}
+
+type DestinationOf = {
+  readonly destination: DestinationSpec;
+  readonly weight?: number | undefined;
+  readonly headers?: NonNullable<HttpRouteSpec["route"]>[number]["headers"];
+};
+
+type ForSome = Pick<HttpMatchSpec, "port" | "gateways" | "sourceLabels" | "sourceNamespace">;
+function isFor(match: ForSome, { namespace }: VirtualService, { port, gateway }: Asked): boolean {
+  if (match.port !== undefined && match.port !== port.port) return false;
+  const { gateways = [] } = match;
+  if (gateways.length > 0)
+    return gateways.some((one) => nameAt(one, namespace) === (gateway?.name ?? MESH));
+  if (gateway === undefined) return true;
+  const { client } = gateway;
+  const isWithin = !match.sourceNamespace || match.sourceNamespace === client.namespace;
+  return isWithin && labelsHold(match.sourceLabels ?? {}, client.labels);
+}
+
+/** Each match is a route of its own (Istio's way too): a prefix rewrite needs to know which prefix it was. */
+function httpMatchesAt(
+  { match }: HttpRouteSpec,
+  rule: VirtualService,
+  asked: Asked,
+): (Pick<HttpMatchSpec, "name" | "statPrefix"> & { readonly match: HttpMatch })[] {
+  if (match === undefined || match.length === 0) return [{ match: {} }];
+  return match
+    .filter((spec) => isFor(spec, rule, asked))
+    .map((spec) => ({ ...spec, match: compileMatch(withoutSource(spec)) }));
+}
+
+/** Istio asks for the source only where a match names no gateways. Matches of TCP and TLS ask for both. */
+const withoutSource = (spec: HttpMatchSpec): HttpMatchSpec =>
+  spec.gateways === undefined || spec.gateways.length === 0
+    ? spec
+    : { ...spec, sourceLabels: undefined, sourceNamespace: undefined };
+
+function tcpMatchesAt({ match }: TcpRouteSpec, rule: VirtualService, asked: Asked): TcpMatch[] {
+  if (match === undefined || match.length === 0) return [{}];
+  return match.filter((spec) => isFor(spec, rule, asked)).map(connectionMatch);
+}
+
+const connectionMatch = ({
+  destinationSubnets,
+  sourceLabels,
+  sourceNamespace,
+}: Pick<
+  NonNullable<TcpRouteSpec["match"]>[number],
+  "destinationSubnets" | "sourceLabels" | "sourceNamespace"
+>): TcpMatch => ({
+  ...(destinationSubnets?.length ? { destinationCidrs: destinationSubnets } : {}),
+  ...(sourceLabels === undefined ? {} : { sourceLabels }),
+  ...(sourceNamespace ? { sourceNamespace } : {}),
+});
+
+const lowerCase = (name: string): string => name.toLowerCase().replace(/\.$/, "");

@@ -1,0 +1,69 @@
+// Istio's AUTO_PASSTHROUGH: mTLS of other networks' agents, which a gateway passes on unread to hosts of its own network. Each name that it
+// passes on is written here, and leads to the one host that it names; nothing else is ever dialled.
+import { networkOf } from "../../../api/networks.ts";
+import { NO_HEADERS } from "../../default-route.ts";
+import type { GatewayTlsServer } from "../../gateway-ports.ts";
+import { isExposed } from "../../networks.ts";
+import type { TcpRoute } from "../../routing.ts";
+import type { Clusters } from "./clusters.ts";
+import { nameAtGateway } from "./networks.ts";
+import type { EndpointSource, ServiceSource } from "./services.ts";
+
+export interface NeighboursDeps {
+  readonly services: readonly ServiceSource[];
+  readonly clusters: Clusters;
+  /** The gateway's own. */
+  readonly network: string | undefined;
+}
+
+export class Neighbours {
+  readonly #deps: NeighboursDeps;
+
+  constructor(deps: NeighboursDeps) {
+    this.#deps = deps;
+  }
+
+  get hasNetwork(): boolean {
+    return this.#deps.network !== undefined;
+  }
+
+  /** `hosts`: services that others may call, as the Gateway's server lists them. */
+  serverFor(hosts: readonly string[]): GatewayTlsServer {
+    const byHost = this.#namesByHost(hosts);
+    const routes = [...byHost].map(([host, { address, names }]): TcpRoute => {
+      const cluster = this.#deps.clusters.findHost(host, address);
+      return {
+        name: host,
+        matches: [{ serverNames: [...names] }],
+        destinations: [{ cluster, weight: 100, headers: NO_HEADERS }],
+      };
+    });
+    const serverNames = [...byHost.values()].flatMap(({ names }) => [...names]);
+    return { serverNames, serves: { is: "tcp", routes } };
+  }
+
+  #namesByHost(hosts: readonly string[]): ReadonlyMap<string, Neighbour> {
+    const found = new Map<string, Neighbour>();
+    const exposed = this.#deps.services.filter((service) => isExposed(hosts, service));
+    for (const service of exposed)
+      for (const endpoint of service.endpoints.filter((one) => this.#isNear(one))) {
+        const { host, address, ports } = endpoint;
+        const there = found.get(host) ?? { address, names: new Set() };
+        found.set(host, there);
+        for (const { targetPort, isUdp } of ports)
+          if (isUdp !== true) there.names.add(nameAtGateway(service, endpoint, targetPort));
+      }
+    return found;
+  }
+
+  #isNear({ hasAgent, labels }: EndpointSource): boolean {
+    const { network } = this.#deps;
+    return hasAgent && network !== undefined && networkOf(labels) === network;
+  }
+}
+
+interface Neighbour {
+  readonly address: string;
+  /** By which its agent is asked for. */
+  readonly names: Set<string>;
+}

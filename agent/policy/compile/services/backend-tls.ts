@@ -1,0 +1,114 @@
+// Which BackendTLSPolicy holds for a service's port, where a Gateway of the Gateway API calls it.
+import type { BackendTlsPolicySpec } from "../../../api/gateway-api/backend-tls-policy.ts";
+import type { ListenersSpec } from "../../../api/gateway-api/gateway-api.ts";
+import type { ClientTls } from "../../clusters.ts";
+import type { HostBook } from "../../match/hosts.ts";
+import type { ReferenceGrants } from "../inputs/reference-grants.ts";
+import type { ProblemList, Rule, Sources } from "../inputs/sources.ts";
+import { isCertificateAllowed } from "../routes/listener-tls.ts";
+import type { PortSource, ServiceSource } from "./services.ts";
+
+export interface BackendTls {
+  /** Of the policy. */
+  readonly title: string;
+  /** Undefined: no server is believed. */
+  readonly tls: ClientTls | undefined;
+}
+
+/** A Gateway as the client of its backends. */
+export interface GatewayClient {
+  /** The credential that it shows. Undefined: none. */
+  readonly certificate?: string;
+  /** It may not use the one that it names, which is told: no backend is called by TLS. */
+  readonly isRefused?: true;
+}
+
+interface BackendTlsDeps {
+  readonly services: readonly ServiceSource[];
+  readonly hosts: HostBook;
+  readonly problems: ProblemList;
+}
+
+export class BackendTlsPolicies {
+  /** By service, and by service and port name. */
+  readonly #byTarget = new Map<string, BackendTls>();
+  readonly #deps: BackendTlsDeps;
+
+  constructor(
+    { BackendTLSPolicy, ServiceEntry }: Pick<Sources, "BackendTLSPolicy" | "ServiceEntry">,
+    deps: BackendTlsDeps,
+  ) {
+    this.#deps = deps;
+    for (const policy of BackendTLSPolicy) {
+      const held = { title: policy.title, tls: clientTlsOf(policy.spec.validation) };
+      policy.spec.targetRefs.forEach((ref, i) => {
+        const hosts =
+          ref.kind === "Service"
+            ? [ref.name].filter((name) => !name.includes(".")) // no other namespace's
+            : ServiceEntry.filter(
+                ({ name, namespace }) => name === ref.name && namespace === policy.namespace,
+              ).flatMap(({ spec }) => spec.hosts);
+        this.#hold(policy, held, hosts, ref.sectionName, `spec.targetRefs[${i}]`);
+      });
+    }
+  }
+
+  /** One for the port goes before one for the whole service. */
+  find(service: number, { name }: Pick<PortSource, "name">): BackendTls | undefined {
+    const { within = service } = this.#deps.services[service] ?? {};
+    return this.#byTarget.get(`${within} ${name}`) ?? this.#byTarget.get(`${within}`);
+  }
+
+  #hold(
+    { title, namespace }: Rule<BackendTlsPolicySpec>,
+    held: BackendTls,
+    names: readonly string[],
+    port: string | undefined,
+    path: string,
+  ): void {
+    const { hosts, services, problems } = this.#deps;
+    const found = names.flatMap((host) => hosts.find(host, namespace) ?? []);
+    const own = found.filter((service) => services[service]?.namespace === namespace);
+    if (own.length === 0) problems.warn(title, `${path}.name`, "means a service that is not there");
+    for (const service of own) {
+      const ports = services[service]?.ports ?? [];
+      if (port !== undefined && !ports.some(({ name }) => name === port)) {
+        const all = ports.map(({ name }) => name).join(", ");
+        problems.warn(title, `${path}.sectionName`, `is ${port}, and the ports are ${all}`);
+      }
+      const target = port === undefined ? `${service}` : `${service} ${port}`;
+      const older = this.#byTarget.get(target);
+      if (older === undefined) this.#byTarget.set(target, held);
+      else problems.warn(title, path, `is not used: ${older.title} is older`);
+    }
+  }
+}
+
+/** Undefined: it names no authority, as the closed form of a policy that this version knows in part (closed-form.ts). */
+function clientTlsOf(given: Partial<BackendTlsPolicySpec["validation"]>): ClientTls | undefined {
+  const { hostname, caCertificateRefs = [], wellKnownCACertificates, subjectAltNames = [] } = given;
+  const authorities = caCertificateRefs.map(({ name }) => name);
+  if (hostname === undefined || (authorities.length === 0 && wellKnownCACertificates === undefined))
+    return undefined;
+  const names = subjectAltNames.flatMap((one) => one.hostname ?? one.uri ?? []);
+  return {
+    serverName: hostname.toLowerCase(),
+    names: names.length === 0 ? [hostname] : names,
+    ...(authorities.length === 0 ? {} : { caCredential: authorities }),
+  };
+}
+
+export function gatewayClient(
+  { spec, namespace, title }: Rule<ListenersSpec>,
+  grants: ReferenceGrants,
+  problems: ProblemList,
+): GatewayClient {
+  const own = spec.tls?.backend?.clientCertificateRef;
+  const ref = own ?? spec.backendTLS?.clientCertificateRef;
+  if (ref === undefined) return {};
+  const path = `spec.${own === undefined ? "backendTLS" : "tls.backend"}.clientCertificateRef`;
+  const from = { kind: "Gateway", namespace, title } as const;
+  return isCertificateAllowed(from, ref, `${path}.namespace`, grants, problems)
+    ? { certificate: ref.name }
+    : { isRefused: true };
+}

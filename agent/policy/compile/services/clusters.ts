@@ -1,0 +1,554 @@
+// Clusters and endpoints of a snapshot, made when a route first asks for them and shared from then on.
+
+import { spiffeIdOf } from "../../../api/schema/spiffe.ts";
+import { MESH_PORT, writeServerName } from "../../../api/session/mesh-wire.ts";
+import { readPlace } from "../../../base/net/listen-address.ts";
+import {
+  ADDRESSES_PER_NAME_MAX,
+  type Cluster,
+  type Endpoint,
+  type EndpointSlots,
+  type MeshRoute,
+  type NameLookup,
+  slotsFrom,
+} from "../../clusters.ts";
+import { canonicalAddress } from "../../match/address-block.ts";
+import { namespaceOf } from "../../match/exported.ts";
+import type { Labels } from "../../match/labels.ts";
+import { labelsHold } from "../../match/labels.ts";
+import type { SlotDraft } from "../inputs/allocators.ts";
+import type { ProblemList } from "../inputs/sources.ts";
+import type { BackendTls, BackendTlsPolicies, GatewayClient } from "./backend-tls.ts";
+import type { DestinationRules, MergedRule } from "./destination-rules.ts";
+import { TUNNEL_LABEL, takesTunnels, uselessTunnel } from "./hbone-endpoints.ts";
+import { type FarWay, type Networks, nameAtGateway, targetOf } from "./networks.ts";
+import type { PeerAuthentications } from "./peer-authentication.ts";
+import {
+  type EndpointSource,
+  type Lookup,
+  type PortSource,
+  type ServiceSource,
+  sourceFor,
+} from "./services.ts";
+import {
+  type ClusterPolicy,
+  DEFAULT_LIMITS,
+  findSubset,
+  policyOf,
+  subsetLabels,
+} from "./traffic-policy.ts";
+
+/** To a host of the same network, whose callers wait for it already. */
+const NEIGHBOUR_TIMEOUT_MS = 1_000;
+
+interface ClustersDeps {
+  readonly services: readonly ServiceSource[];
+  readonly rules: DestinationRules;
+  readonly backendTls: Pick<BackendTlsPolicies, "find">;
+  readonly peerAuthentications: PeerAuthentications;
+  readonly trustDomain: string;
+  /** Namespace of clients that no DestinationRule of their own changes anything for. */
+  readonly commonNamespace: string;
+  readonly networks: Networks;
+  readonly slots: SlotDraft;
+  readonly problems: ProblemList;
+}
+
+interface Wanted {
+  /** Index into the services. */
+  readonly service: number;
+  readonly port: number;
+  readonly isUdp: boolean;
+  readonly subset: string | undefined;
+  readonly clientNamespace: string;
+  /** The client is a Gateway of the Gateway API. */
+  readonly gateway?: GatewayClient | undefined;
+}
+/** How a BackendTLSPolicy has a Gateway call a port. */
+type Secured = BackendTls & { readonly client: GatewayClient };
+
+export class Clusters {
+  readonly clusters: Cluster[] = [];
+  readonly endpoints: Endpoint[] = [];
+  /** How many lookups gave a client something else than everybody gets. */
+  ownViews = 0;
+  readonly #deps: ClustersDeps;
+  readonly #clusterByKey = new Map<string, number>();
+  readonly #endpointByKey = new Map<string, number>();
+  readonly #numberOfRule = new Map<MergedRule, number>();
+
+  constructor(deps: ClustersDeps) {
+    this.#deps = deps;
+  }
+
+  /** Index of the cluster; undefined: no such port or subset, or a BackendTLSPolicy lets nobody through. */
+  find(wanted: Wanted): number | undefined {
+    const { services, rules, commonNamespace, backendTls } = this.#deps;
+    const common = services[wanted.service];
+    const service = common && sourceFor(common, wanted.clientNamespace);
+    const port = service?.ports.find(
+      (one) => one.port === wanted.port && (one.protocol === "udp") === wanted.isUdp,
+    );
+    if (service === undefined || port === undefined) return undefined;
+    const rule = rules.find(wanted.clientNamespace, service);
+    const isCommon =
+      service === common &&
+      (wanted.clientNamespace === commonNamespace || rule === rules.find(commonNamespace, service));
+    if (!isCommon) this.ownViews++;
+    const { gateway: client } = wanted;
+    const held = client && backendTls.find(wanted.service, port);
+    const secured = held && { ...held, client };
+    const by = secured === undefined ? "" : labelOfSecured(secured);
+    const own = service === common ? "" : `|${namespaceOf(wanted.clientNamespace)}`;
+    const key = `${wanted.service}|${labelOf(port)}|${wanted.subset ?? ""}|${this.#numberOf(rule)}${own}${by}`;
+    const known = this.#clusterByKey.get(key);
+    if (known !== undefined) return known;
+    const made = this.#make(wanted, service, port, rule, isCommon, secured);
+    if (made === undefined) return undefined;
+    this.#clusterByKey.set(key, this.clusters.length);
+    this.clusters.push(made);
+    return this.clusters.length - 1;
+  }
+
+  /** Why find() has no cluster for that subset. */
+  whyWithout({ service, subset = "", clientNamespace }: Wanted): string {
+    const { services, rules } = this.#deps;
+    const found = services[service];
+    return found === undefined ? "" : rules.whyWithout(subset, clientNamespace, found);
+  }
+
+  /** As a port is reached by who does not know its service: without rules, and outside of the mesh wherever its name leads. */
+  findBare(index: number, { port, protocol }: Pick<PortSource, "port" | "protocol">): number {
+    const service = this.#deps.services[index] as ServiceSource;
+    const label = labelOf({ port, protocol } as PortSource);
+    const name = `PassthroughCluster|${service.host}:${label}`;
+    const known = this.#clusterByKey.get(name);
+    if (known !== undefined) return known;
+    const isThere = { port, targetPort: port };
+    const outside: EndpointSource = {
+      ...{
+        address: service.host,
+        host: "",
+        workload: "",
+        namespace: service.namespace,
+        labels: {},
+      },
+      ...{ serviceAccount: "", weight: 1, hasAgent: false, lookup: "all", ports: [isThere] },
+    };
+    const wanted = { service: index, port, isUdp: false, subset: undefined, clientNamespace: "" };
+    const endpoints = service.isExternal ? [outside] : service.endpoints;
+    const source = { port, name: "", protocol: "tcp" } as const;
+    const made = this.#make(wanted, { ...service, endpoints }, source, undefined, true);
+    const first = this.#slots(name);
+    const slots = {
+      connections: first,
+      pending: first + 1,
+      requests: first + 2,
+      retries: first + 3,
+    };
+    this.#clusterByKey.set(name, this.clusters.length);
+    this.clusters.push({ ...(made as Cluster), name, slots });
+    return this.clusters.length - 1;
+  }
+
+  /** The agent of a host, as a gateway passes connections on to it. */
+  findHost(host: string, address: string): number {
+    const name = `mesh|${host}`;
+    const known = this.#clusterByKey.get(name);
+    if (known !== undefined) return known;
+    const first = this.#slots(name);
+    this.endpoints.push({
+      ...{ id: placeOf(address, MESH_PORT), address, port: MESH_PORT, weight: 1, mesh: undefined },
+      ...{ workload: "", namespace: "", labels: {}, host },
+      slots: this.#endpointSlots(name, host),
+    });
+    this.#clusterByKey.set(name, this.clusters.length);
+    this.clusters.push({
+      ...{ name, service: -1, port: MESH_PORT, subset: undefined, endsWithHost: true },
+      endpoints: [this.endpoints.length - 1],
+      balancer: "round_robin",
+      outlier: undefined,
+      limits: { ...DEFAULT_LIMITS, connectTimeoutMs: NEIGHBOUR_TIMEOUT_MS },
+      slots: { connections: first, pending: first + 1, requests: first + 2, retries: first + 3 },
+    });
+    return this.clusters.length - 1;
+  }
+
+  #make(
+    { service: index, subset, clientNamespace }: Wanted,
+    service: ServiceSource,
+    port: PortSource,
+    rule: MergedRule | undefined,
+    isCommon: boolean,
+    secured?: Secured,
+  ): Cluster | undefined {
+    const chosen = subset === undefined ? undefined : findSubset(rule, subset);
+    if (subset !== undefined && chosen === undefined) return undefined;
+    const policy = this.#secure(policyOf(rule, chosen, port.port), secured, rule);
+    if (policy === undefined) return undefined;
+    const labels = chosen === undefined ? {} : subsetLabels(chosen);
+    const name = `outbound|${labelOf(port)}|${subset ?? ""}|${service.host}`;
+    const key = `${name}${isCommon ? "" : `@${clientNamespace}`}${secured === undefined ? "" : labelOfSecured(secured)}`;
+    const first = this.#slots(key);
+    const overMs = policy.limits.retryBudget?.overMs;
+    if (service.isOriginalDst) this.#tellUseless(service, rule, policy, subset);
+    this.#tellUnread(service, port, rule, policy);
+    const { clientTls } = policy;
+    const isNowhere = service.isOriginalDst && subset === undefined;
+    const goesOn = (isNowhere || policy.passesThrough) && policy.tls !== "mutual";
+    const endpoints = this.#endpointsOf(service, port, labels, { policy, rule });
+    return {
+      name,
+      service: index,
+      port: port.port,
+      subset,
+      endpoints,
+      ...(goesOn ? { isOriginalDst: true } : {}),
+      balancer: policy.balancer,
+      ...policy.options,
+      limits: policy.limits,
+      ...this.#ejection(service, rule, policy, endpoints),
+      ...(clientTls === undefined
+        ? {}
+        : { tls: { names: service.certificateNames, ...clientTls } }),
+      slots: {
+        ...{ connections: first, pending: first + 1, requests: first + 2, retries: first + 3 },
+        ...(overMs && { recent: { first: this.#slots(`recent|${key}`), overMs } }),
+      },
+    };
+  }
+
+  /** A DestinationRule's own word on TLS holds before that of a BackendTLSPolicy. Undefined: no server is believed, or the Gateway may not use its
+   *  certificate. */
+  #secure(
+    policy: ClusterPolicy,
+    secured: Secured | undefined,
+    rule: MergedRule | undefined,
+  ): ClusterPolicy | undefined {
+    if (secured === undefined) return policy;
+    const { title, tls, client } = secured;
+    if (policy.tls !== undefined) {
+      const reason = `is not used: ${rule?.titles[0]} has \`tls\` for the same`;
+      this.#deps.problems.warn(title, "spec.targetRefs", reason);
+      return policy;
+    }
+    if (tls === undefined || client.isRefused) return undefined;
+    const { certificate } = client;
+    const clientTls = certificate === undefined ? tls : { ...tls, credential: certificate };
+    return { ...policy, tls: "outside", clientTls };
+  }
+
+  /** Only requests have headers and parameters. */
+  #tellUnread(
+    { host }: ServiceSource,
+    { port, protocol }: PortSource,
+    rule: MergedRule | undefined,
+    { options: { hashBy } }: ClusterPolicy,
+  ): void {
+    if (hashBy === undefined || hashBy.is === "source_ip") return;
+    if (protocol === "tcp" || protocol === "udp")
+      this.#deps.problems.warn(
+        rule?.titles[0] ?? host,
+        "spec.trafficPolicy.loadBalancer.consistentHash",
+        `finds no ${hashBy.is} on port ${port} of ${host}, which is no HTTP: any endpoint is taken; only useSourceIp holds there`,
+      );
+  }
+
+  /** Where requests say the name, failures of one would count for all. */
+  #ejection(
+    service: ServiceSource,
+    rule: MergedRule | undefined,
+    policy: ClusterPolicy,
+    endpoints: readonly number[],
+  ): Pick<Cluster, "outlier" | "goesByName"> {
+    const { outlier } = policy;
+    const { host } = service;
+    if (!endpoints.some((one) => this.endpoints[one]?.address.startsWith("*"))) {
+      this.#tellNeverEjected(service, rule, policy, endpoints);
+      return { outlier };
+    }
+    if (outlier !== undefined)
+      this.#deps.problems.warn(
+        rule?.titles[0] ?? host,
+        "spec.trafficPolicy.outlierDetection",
+        `is not used for ${host}, whose resolution is DYNAMIC_DNS`,
+      );
+    return { outlier: undefined, goesByName: true };
+  }
+
+  /** A host name may stand for any number of endpoints. */
+  #tellNeverEjected(
+    { host }: ServiceSource,
+    rule: MergedRule | undefined,
+    { outlier }: ClusterPolicy,
+    endpoints: readonly number[],
+  ): void {
+    if (outlier === undefined || endpoints.length === 0) return;
+    const { maxEjectionPercent: percent } = outlier;
+    if (percent === 0 || percent * endpoints.length >= 100) return;
+    if (endpoints.some((index) => this.endpoints[index]?.lookup !== undefined)) return;
+    this.#deps.problems.warn(
+      rule?.titles[0] ?? host,
+      "spec.trafficPolicy.outlierDetection.maxEjectionPercent",
+      `is ${percent}, so of fewer than ${Math.ceil(100 / percent)} endpoints none is ever ejected, as in Envoy: ${host} or a subset of it has fewer`,
+    );
+  }
+
+  /** Nobody knows the endpoints: there is none to choose by labels, to eject, or to ask for a certificate. */
+  #tellUseless(
+    { host }: ServiceSource,
+    rule: MergedRule | undefined,
+    { outlier, tls }: ClusterPolicy,
+    subset: string | undefined,
+  ): void {
+    const tell = (path: string, what: string): void =>
+      this.#deps.problems.warn(
+        rule?.titles[0] ?? host,
+        path,
+        `${what} for ${host}, whose resolution is NONE`,
+      );
+    if (subset !== undefined) tell("spec.subsets", `${subset} has no endpoint`);
+    if (outlier !== undefined) tell("spec.trafficPolicy.outlierDetection", "ejects nobody");
+    if (tls === "mutual") tell("spec.trafficPolicy.tls.mode", "ISTIO_MUTUAL leaves nobody");
+  }
+
+  #endpointsOf(
+    service: ServiceSource,
+    port: PortSource,
+    labels: Labels,
+    by: { readonly policy: ClusterPolicy; readonly rule: MergedRule | undefined },
+  ): number[] {
+    const found: number[] = [];
+    const seen = new Set<string>();
+    const isUdp = port.protocol === "udp";
+    const hasTwin = service.ports.some((one) => one !== port && one.port === port.port);
+    for (const source of service.endpoints) {
+      const target = source.ports.find(
+        (one) => one.port === port.port && (!hasTwin || (one.isUdp === true) === isUdp),
+      )?.targetPort;
+      if (target === undefined || !labelsHold(labels, source.labels)) continue;
+      const address = source.address.includes(":")
+        ? (canonicalAddress(source.address) ?? source.address)
+        : source.address;
+      const far = this.#deps.networks.wayTo(source);
+      const id = `${far === undefined ? "" : `${far.network}/`}${placeOf(address, target)}`;
+      if (seen.has(id)) continue;
+      seen.add(id);
+      const way =
+        far === undefined
+          ? this.#wayTo(service, source, { port, target, id }, by)
+          : this.#wayByGateway(service, source, { target, id, isUdp, far }, by);
+      if (way === "none") continue;
+      const { mesh } = way;
+      found.push(
+        this.#endpoint({ id, address, port: target, isUdp, service, source, mesh, ...by }),
+      );
+    }
+    return found;
+  }
+
+  /** Gateways pass on mTLS alone, and read nothing of it but its server name. */
+  #wayByGateway(
+    service: ServiceSource,
+    source: EndpointSource,
+    at: {
+      readonly target: number;
+      readonly id: string;
+      readonly isUdp: boolean;
+      readonly far: FarWay;
+    },
+    { policy }: { readonly policy: ClusterPolicy },
+  ): { readonly mesh: MeshRoute } | "none" {
+    const { target, id, isUdp, far } = at;
+    const route = isUdp ? undefined : this.#meshRoute(service, source, target, policy);
+    const gateways = far.gatewaysFor(service);
+    const isPeer = route !== undefined && policy.peers?.includes(route.identity) !== false;
+    if (isPeer && gateways.length > 0) {
+      const serverName = nameAtGateway(service, source, target);
+      return { mesh: { ...route, serverName, gateways } };
+    }
+    const why = isUdp
+      ? "gateways between networks carry no datagrams"
+      : isPeer
+        ? `no gateway there has the service among its \`hosts\``
+        : "gateways between networks carry mTLS between agents alone";
+    const reason = `leaves out ${id}, which is in another network: ${why}`;
+    this.#deps.problems.warn(service.host, "spec.endpoints", reason);
+    return "none";
+  }
+
+  /** "none": it can be dialled in no way that its mark and the policy allow, which is told. */
+  #wayTo(
+    service: ServiceSource,
+    source: EndpointSource,
+    {
+      port,
+      target,
+      id,
+    }: { readonly port: PortSource; readonly target: number; readonly id: string },
+    { policy, rule }: { readonly policy: ClusterPolicy; readonly rule: MergedRule | undefined },
+  ): { readonly mesh: MeshRoute | undefined } | "none" {
+    const { problems } = this.#deps;
+    if (policy.tls !== "disable" && policy.tls !== "outside" && takesTunnels(source)) {
+      const useless = uselessTunnel(source, port);
+      if (useless === undefined) return { mesh: this.#tunnelRoute(source, id) };
+      const reason = `leaves out ${id}, whose label ${TUNNEL_LABEL} says http: ${useless}`;
+      problems.warn(service.host, "spec.endpoints", reason);
+      return "none";
+    }
+    const told = rule?.titles[0] ?? service.host;
+    const unheard = uselessHeader(policy, source, port);
+    if (unheard !== undefined) {
+      const reason = `leaves out ${id}, ${unheard}`;
+      problems.warn(told, "spec.trafficPolicy.proxyProtocol", reason);
+      return "none";
+    }
+    const tell = (field: string, what: string): void =>
+      problems.warn(told, `spec.trafficPolicy.tls.${field}`, what);
+    if (policy.tls === "outside" && source.hasAgent)
+      tell("mode", `calls ${id} past its agent, as nobody: write ISTIO_MUTUAL for workloads`);
+    const mesh = this.#meshRoute(service, source, target, policy);
+    if (policy.tls !== "mutual") return { mesh };
+    if (mesh === undefined)
+      tell("mode", `ISTIO_MUTUAL leaves out ${id}: no agent runs there to answer with mTLS`);
+    else if (policy.peers?.includes(mesh.identity) === false)
+      tell("subjectAltNames", `leaves out ${id}, which is ${mesh.identity}`);
+    else return { mesh };
+    return "none";
+  }
+
+  /** The same port as agents', whatever the service's is. */
+  #tunnelRoute({ namespace, serviceAccount }: EndpointSource, tunnelTo: string): MeshRoute {
+    const { trustDomain } = this.#deps;
+    const identity = spiffeIdOf({ trustDomain, namespace, serviceAccount });
+    return { port: MESH_PORT, serverName: "", identity, tunnelTo };
+  }
+
+  /** Undefined: plaintext. Auto mTLS goes by what the other side accepts, as Istio's does. */
+  #meshRoute(
+    service: ServiceSource,
+    source: EndpointSource,
+    port: number,
+    { tls }: ClusterPolicy,
+  ): MeshRoute | undefined {
+    if (!source.hasAgent || tls === "disable" || tls === "outside") return undefined;
+    const { peerAuthentications, trustDomain } = this.#deps;
+    const { namespace, serviceAccount } = source;
+    const mode = peerAuthentications.modeOf(namespace, source.labels, port);
+    if (tls === undefined && mode === "disable") return undefined;
+    return {
+      port: MESH_PORT,
+      serverName: writeServerName(targetOf(service, source, port)),
+      identity: spiffeIdOf({ trustDomain, namespace, serviceAccount }),
+    };
+  }
+
+  /** Ejections and their counts belong to the outlier policy that makes them: clusters with different ones share no endpoint.
+   *  Nor do rules of different namespaces: a writer's rule can make its calls fail, and must not eject for others. */
+  #endpoint(made: {
+    readonly id: string;
+    readonly address: string;
+    readonly port: number;
+    readonly isUdp: boolean;
+    readonly service: ServiceSource;
+    readonly source: EndpointSource;
+    readonly mesh: MeshRoute | undefined;
+    readonly policy: ClusterPolicy;
+    readonly rule: MergedRule | undefined;
+  }): number {
+    const { id, address, port, isUdp, service, source, mesh, policy, rule } = made;
+    const outlier = policy.outlier ? `${rule?.namespace}${JSON.stringify(policy.outlier)}` : "";
+    const { lookup } = source;
+    const kind = `${isUdp ? "|udp" : ""}${lookup === undefined ? "" : `|${lookup}`}`;
+    const key = `${service.host}|${id}|${mesh?.serverName ?? "plain"}|${outlier}${kind}`;
+    const known = this.#endpointByKey.get(key);
+    if (known !== undefined) return known;
+    this.#endpointByKey.set(key, this.endpoints.length);
+    this.endpoints.push({
+      id,
+      address,
+      port,
+      weight: source.weight,
+      mesh,
+      workload: source.workload,
+      namespace: source.namespace,
+      labels: source.labels,
+      host: source.hasAgent ? source.host : undefined,
+      slots: this.#endpointSlots(key, source.hasAgent ? source.host : undefined),
+      ...(source.otherAddresses === undefined || mesh === undefined
+        ? {}
+        : { otherAddresses: source.otherAddresses.map((one) => canonicalAddress(one) ?? one) }),
+      ...takenOf(source, port, isUdp),
+      ...(isUdp ? { isUdp } : {}),
+      ...(lookup === undefined ? {} : { lookup: this.#lookup(lookup, key) }),
+    });
+    return this.endpoints.length - 1;
+  }
+
+  #endpointSlots(key: string, host: string | undefined): EndpointSlots {
+    const first = this.#slots(`endpoint|${key}`);
+    return {
+      ...slotsFrom(first),
+      hostHealth: host === undefined ? undefined : this.#slots(`host|${host}`),
+    };
+  }
+
+  #lookup(takes: Lookup, key: string): NameLookup {
+    if (takes === "first") return { takes };
+    const places = Array.from({ length: ADDRESSES_PER_NAME_MAX }, (_, place) =>
+      this.#slots(`endpoint|${key}|${place}`),
+    );
+    return { takes, slots: places };
+  }
+
+  #slots(key: string): number {
+    const first = this.#deps.slots.take(key);
+    if (first !== undefined) return first;
+    this.#deps.problems.error(
+      "mesh",
+      "",
+      "has more clusters and endpoints than this agent has shared counters for; raise its limit",
+    );
+    return 0;
+  }
+
+  #numberOf(rule: MergedRule | undefined): number {
+    if (rule === undefined) return -1;
+    let number = this.#numberOfRule.get(rule);
+    if (number === undefined) {
+      number = this.#numberOfRule.size;
+      this.#numberOfRule.set(rule, number);
+    }
+    return number;
+  }
+}
+
+/** Why an endpoint would not understand a PROXY header. */
+function uselessHeader(
+  { options, tls }: ClusterPolicy,
+  { hasAgent }: EndpointSource,
+  { protocol }: PortSource,
+): string | undefined {
+  const isHeard = !hasAgent || tls === "disable" || tls === "outside" || protocol === "tcp";
+  return options.greeting?.is !== "proxy_header" || isHeard
+    ? undefined
+    : "whose agent reads requests: it tells the app itself";
+}
+
+const placeOf = (address: string, port: number): string => {
+  if (address.startsWith("unix:")) return address;
+  return address.includes(":") ? `[${address}]:${port}` : `${address}:${port}`;
+};
+
+const labelOfSecured = ({ title, client: { certificate = "" } }: Secured): string =>
+  `|${title} ${certificate}`;
+const labelOf = ({ port, protocol }: PortSource): string =>
+  protocol === "udp" ? `${port}/udp` : `${port}`;
+function takenOf(
+  { taken = [] }: EndpointSource,
+  port: number,
+  isUdp: boolean,
+): Pick<Endpoint, "takenAt"> {
+  const places = taken.map(readPlace).filter((one) => one.port === port && one.isUdp === isUdp);
+  return places.length === 0 ? {} : { takenAt: places.map(({ address }) => address) };
+}

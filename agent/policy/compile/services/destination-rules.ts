@@ -1,0 +1,214 @@
+// Which DestinationRule holds for a client and a service.
+// https://istio.io/latest/docs/reference/config/networking/destination-rule/
+import type {
+  DestinationRuleSpec,
+  TrafficPolicySpec,
+} from "../../../api/networking/destination-rule.ts";
+import { parseDuration } from "../../../api/schema/duration.ts";
+import { isExportedTo, namespaceOf } from "../../match/exported.ts";
+import { type HostBook, wildcardHolds } from "../../match/hosts.ts";
+import type { Labels } from "../../match/labels.ts";
+import { labelsHold } from "../../match/labels.ts";
+import type { DestinationRule, ProblemList } from "../inputs/sources.ts";
+
+export type Subset = NonNullable<DestinationRuleSpec["subsets"]>[number];
+
+/** All rules of one namespace for one host, merged as Istio does: subsets add up, the first traffic policy stays. */
+export interface MergedRule {
+  readonly namespace: string;
+  readonly host: string;
+  readonly titles: readonly string[];
+  readonly exportTo: readonly string[] | undefined;
+  /** Of the clients in its namespace that it is for. Undefined: all. */
+  readonly selector: Labels | undefined;
+  readonly policy: TrafficPolicySpec | undefined;
+  readonly subsets: readonly Subset[];
+}
+
+interface NamespaceRules {
+  /** Several where they are exported differently. */
+  readonly exact: Map<string, readonly MergedRule[]>;
+  /** Longest first. */
+  readonly wildcards: MergedRule[];
+}
+
+interface Workload {
+  readonly name: string;
+  readonly namespace: string;
+  readonly labels: Labels;
+}
+
+type ServiceName = { readonly host: string; readonly namespace: string };
+
+export class DestinationRules {
+  readonly #byNamespace = new Map<string, NamespaceRules>();
+  readonly #rootNamespace: string;
+  /** Rules that not everybody sees. */
+  readonly #limited: MergedRule[] = [];
+  /** Workloads of this host. */
+  readonly #workloads: readonly Workload[];
+
+  constructor(
+    rules: readonly DestinationRule[],
+    hosts: HostBook,
+    rootNamespace: string,
+    workloads: readonly Workload[],
+    problems: ProblemList,
+  ) {
+    this.#workloads = workloads;
+    this.#rootNamespace = rootNamespace;
+    for (const rule of rules) this.#add(rule, hosts, problems);
+    for (const { exact, wildcards } of this.#byNamespace.values()) {
+      wildcards.sort((a, b) => b.host.length - a.host.length);
+      const all = [...[...exact.values()].flat(), ...wildcards];
+      this.#limited.push(...all.filter((rule) => rule.selector === undefined && !isSeen(rule, "")));
+    }
+  }
+
+  /** As namespaceOf() reads it. */
+  clientOf(workload: Workload): string {
+    const { namespace, name } = workload;
+    return this.#allIn(namespace).some((rule) => selects(rule, workload))
+      ? `${namespace}/${name}`
+      : namespace;
+  }
+
+  #allIn(namespace: string): readonly MergedRule[] {
+    const { exact, wildcards = [] } = this.#byNamespace.get(namespace) ?? {};
+    return [...(exact?.values() ?? []), wildcards].flat();
+  }
+
+  /** One that selects the client, then those of its namespace, the service's, and the root namespace. */
+  find(client: string, service: ServiceName): MergedRule | undefined {
+    if (this.#byNamespace.size === 0) return undefined;
+    const clientNamespace = namespaceOf(client);
+    const workload =
+      client === clientNamespace
+        ? undefined
+        : this.#workloads.find(({ namespace, name }) => `${namespace}/${name}` === client);
+    const selecting =
+      workload && this.#in(clientNamespace, service.host, (rule) => selects(rule, workload));
+    if (selecting !== undefined) return selecting;
+    const by = (namespace: string): MergedRule | undefined =>
+      this.#in(namespace, service.host, (rule) => isFor(rule, clientNamespace));
+    const own = clientNamespace === this.#rootNamespace ? undefined : by(clientNamespace);
+    return own ?? by(service.namespace) ?? by(this.#rootNamespace);
+  }
+
+  /** May clients of this namespace see services of others differently than everybody else does? */
+  overridesFor(clientNamespace: string, services: readonly ServiceName[]): boolean {
+    if (this.#limited.some((rule) => isSeen(rule, clientNamespace))) return true;
+    if (clientNamespace === this.#rootNamespace || !this.#byNamespace.has(clientNamespace))
+      return false;
+    return services.some(
+      ({ host, namespace }) =>
+        namespace !== clientNamespace &&
+        this.#in(clientNamespace, host, (rule) => isFor(rule, clientNamespace)) !== undefined,
+    );
+  }
+
+  /** Why no rule gives the client that subset, as the end of a sentence. */
+  whyWithout(subset: string, client: string, service: ServiceName): string {
+    const namespace = namespaceOf(client);
+    const { host } = service;
+    if (this.find(client, service)?.namespace === namespace && namespace !== service.namespace)
+      return `which no DestinationRule for ${host} declares for clients in ${namespace}, which has a rule of its own`;
+    const has = ({ subsets }: MergedRule): boolean => subsets.some(({ name }) => name === subset);
+    const others = [...this.#byNamespace.keys()].filter((one) => this.#in(one, host, has));
+    if (others.length === 0) return `which no DestinationRule for ${host} declares`;
+    const advice = others.includes(service.namespace)
+      ? "widen its exportTo"
+      : `write one in ${service.namespace} for all`;
+    return `which DestinationRules for ${host} declare for clients in ${others.join(", ")} alone: ${advice}`;
+  }
+
+  #in(
+    namespace: string,
+    host: string,
+    holds: (rule: MergedRule) => boolean,
+  ): MergedRule | undefined {
+    const rules = this.#byNamespace.get(namespace);
+    return (
+      rules?.exact.get(host)?.find(holds) ??
+      rules?.wildcards.find((rule) => holds(rule) && wildcardHolds(rule.host, host))
+    );
+  }
+
+  #add({ namespace, title, spec }: DestinationRule, hosts: HostBook, problems: ProblemList): void {
+    let rules = this.#byNamespace.get(namespace);
+    if (rules === undefined) {
+      rules = { exact: new Map(), wildcards: [] };
+      this.#byNamespace.set(namespace, rules);
+    }
+    const host = hosts.resolve(spec.host, namespace);
+    const isWildcard = host.startsWith("*");
+    if (!isWildcard && hosts.find(spec.host, namespace) === undefined)
+      problems.warn(title, "spec.host", `means ${host}, and there is no such service`);
+    const there = isWildcard ? rules.wildcards : [...(rules.exact.get(host) ?? [])];
+    const { exportTo, workloadSelector } = spec;
+    const selector = workloadSelector && (workloadSelector.matchLabels ?? {});
+    const at = there.findIndex(
+      (one) =>
+        one.host === host && isAlike(one.exportTo, exportTo) && isSame(one.selector, selector),
+    );
+    const before = there[at];
+    const { trafficPolicy: policy, subsets = [] } = spec;
+    const merged =
+      before === undefined
+        ? { namespace, host, titles: [title], exportTo, selector, policy, subsets }
+        : merge(before, { title, spec }, problems);
+    if (at < 0) there.push(merged);
+    else there[at] = merged;
+    if (!isWildcard) rules.exact.set(host, there);
+  }
+}
+
+/** In its own namespace it always is, as in Istio. */
+const isSeen = ({ namespace, exportTo }: MergedRule, client: string): boolean =>
+  client === namespace || isExportedTo(client, namespace, exportTo);
+
+const isFor = (rule: MergedRule, client: string): boolean =>
+  rule.selector === undefined && isSeen(rule, client);
+
+const selects = ({ namespace, selector }: MergedRule, workload: Workload): boolean =>
+  selector !== undefined &&
+  namespace === workload.namespace &&
+  labelsHold(selector, workload.labels);
+
+const isSame = (a: Labels | undefined, b: Labels | undefined): boolean =>
+  a === undefined || b === undefined ? a === b : labelsHold(a, b) && labelsHold(b, a);
+
+const isAlike = (a: readonly string[] = ["*"], b: readonly string[] = ["*"]): boolean =>
+  [...a].sort().join() === [...b].sort().join();
+
+function merge(
+  before: MergedRule,
+  { title, spec }: { title: string; spec: DestinationRuleSpec },
+  problems: ProblemList,
+): MergedRule {
+  const first = before.titles[0] ?? "";
+  if (before.policy !== undefined && spec.trafficPolicy !== undefined)
+    problems.warn(title, "spec.trafficPolicy", `is ignored: ${first} has one for the same host`);
+  const added = (spec.subsets ?? []).filter((subset, i) => {
+    const isNew = !before.subsets.some((known) => known.name === subset.name);
+    if (!isNew)
+      problems.warn(title, `spec.subsets[${i}]`, `is ignored: ${first} has a subset of that name`);
+    return isNew;
+  });
+  return {
+    ...before,
+    titles: [...before.titles, title],
+    policy: before.policy ?? spec.trafficPolicy,
+    subsets: [...before.subsets, ...added],
+  };
+}
+
+/** Durations were checked when the resource was accepted; should one not be, its default holds. */
+export function milliseconds<D extends number | undefined>(
+  text: string | undefined,
+  fallback: D,
+): number | D {
+  if (text === undefined) return fallback;
+  const parsed = parseDuration(text);
+  return parsed.ok ? parsed.value : fallback;
+}

@@ -1,0 +1,183 @@
+// What a workload sees of the mesh: services that are exported to its namespace, and of these the ones that its Sidecar imports.
+// https://istio.io/latest/docs/reference/config/networking/sidecar/
+import type { SidecarSpec } from "../../../api/networking/sidecar.ts";
+import { canonicalAddress } from "../../match/address-block.ts";
+import { isExportedTo } from "../../match/exported.ts";
+import { type HostBook, wildcardHolds } from "../../match/hosts.ts";
+import type { Labels } from "../../match/labels.ts";
+import { labelsHold } from "../../match/labels.ts";
+import {
+  type EgressListener,
+  hiddenKey,
+  type Service,
+  type ServicePort,
+  type Sight,
+  type Snapshot,
+} from "../../snapshot.ts";
+import { portProtocol } from "../inputs/port-protocol.ts";
+import type { ProblemList, Rule } from "../inputs/sources.ts";
+import { type ServiceSource, sourceFor } from "./services.ts";
+
+type Sidecar = Rule<SidecarSpec>;
+type Listener = NonNullable<SidecarSpec["egress"]>[number];
+
+interface Viewer {
+  readonly namespace: string;
+  readonly labels: Labels;
+}
+
+const isCalledExplicitly = ({ bind, captureMode }: Listener): boolean =>
+  bind !== undefined || captureMode === "NONE";
+
+export class Sights {
+  readonly #sidecars: readonly Sidecar[];
+  readonly #services: readonly ServiceSource[];
+  readonly #hosts: HostBook;
+  readonly #rootNamespace: string;
+
+  constructor(
+    sidecars: readonly Sidecar[],
+    services: readonly ServiceSource[],
+    hosts: HostBook,
+    rootNamespace: string,
+    problems: ProblemList,
+  ) {
+    this.#sidecars = sidecars;
+    this.#services = services;
+    this.#hosts = hosts;
+    this.#rootNamespace = rootNamespace;
+    const forAll = new Map<string, string>();
+    for (const { namespace, title, spec } of sidecars) {
+      if (spec.workloadSelector !== undefined) continue;
+      const first = forAll.get(namespace);
+      if (first === undefined) forAll.set(namespace, title);
+      else problems.warn(title, "spec", `is ignored: ${first} holds for the same workloads`);
+    }
+  }
+
+  of(viewer: Viewer): Sight {
+    const sidecar = this.sidecarOf(viewer);
+    const hides = this.#services.flatMap((service, index) =>
+      service.ports
+        .filter(({ port }) => !this.#sees(viewer, sidecar, service, port))
+        .map(({ port }) => hiddenKey(index, port)),
+    );
+    const policy = sidecar?.spec.outboundTrafficPolicy;
+    return {
+      ...(hides.length === 0 ? {} : { hides }),
+      ...(policy === undefined
+        ? {}
+        : { outboundPolicy: policy.mode === "ALLOW_ANY" ? "allow_any" : "registry_only" }),
+    };
+  }
+
+  /** One that selects it, else its namespace's, else the whole mesh's. Of several the first. */
+  sidecarOf({ namespace, labels }: Viewer): Sidecar | undefined {
+    const own = this.#sidecars.filter((one) => one.namespace === namespace);
+    return (
+      own.find(({ spec: { workloadSelector: by } }) => by && labelsHold(by.labels ?? {}, labels)) ??
+      own.find(({ spec }) => spec.workloadSelector === undefined) ??
+      this.#sidecars.find(
+        (one) => one.namespace === this.#rootNamespace && one.spec.workloadSelector === undefined,
+      )
+    );
+  }
+
+  #sees(
+    viewer: Viewer,
+    sidecar: Sidecar | undefined,
+    common: ServiceSource,
+    port: number,
+  ): boolean {
+    const service = sourceFor(common, viewer.namespace);
+    if (!isExportedTo(viewer.namespace, service.namespace, service.exportTo)) return false;
+    const { egress = [] } = sidecar?.spec ?? {};
+    if (sidecar === undefined || egress.length === 0) return true;
+    const ofPort = egress.filter((one) => one.port?.number === port);
+    const listeners = ofPort.length > 0 ? ofPort : egress.filter((one) => one.port === undefined);
+    return listeners.some(
+      (one) => !isCalledExplicitly(one) && this.#imports(one, viewer.namespace, service),
+    );
+  }
+
+  /** Where programs of the workload call services at a port of this host. */
+  listenersOf(viewer: Viewer): readonly EgressListener[] {
+    const { egress = [] } = this.sidecarOf(viewer)?.spec ?? {};
+    return egress.filter(isCalledExplicitly).flatMap((listener) =>
+      [...this.#portsOf(listener, viewer.namespace)].map(([number, services]) => ({
+        address: canonicalAddress(listener.bind ?? "127.0.0.1") ?? "",
+        port: number,
+        isHttp: this.#isHttp(listener, number, services),
+        services,
+      })),
+    );
+  }
+
+  /** Services behind a listener, by port. */
+  #portsOf(listener: Listener, viewer: string): ReadonlyMap<number, readonly number[]> {
+    const byPort = new Map<number, number[]>();
+    const wanted = listener.port?.number;
+    this.#services.forEach((common, index) => {
+      const service = sourceFor(common, viewer);
+      const isSeen = isExportedTo(viewer, service.namespace, service.exportTo);
+      // A name below a wildcard is found behind that one.
+      if (service.within !== undefined) return;
+      if (!isSeen || !this.#imports(listener, viewer, service)) return;
+      for (const { port, protocol } of service.ports)
+        if (protocol !== "udp" && port === (wanted ?? port))
+          byPort.set(port, [...(byPort.get(port) ?? []), index]);
+    });
+    return byPort;
+  }
+
+  #isHttp({ port }: Listener, number: number, services: readonly number[]): boolean {
+    if (port !== undefined)
+      return portProtocol(port.protocol, port.name ?? "", number).protocol === "http";
+    return services.every((index) =>
+      this.#services[index]?.ports.some((one) => one.port === number && one.protocol === "http"),
+    );
+  }
+
+  #imports({ hosts }: Listener, own: string, service: ServiceSource): boolean {
+    const { host, name, namespace } = service;
+    return hosts.some((text) => {
+      const [of = "", wanted = ""] = text.split("/");
+      if (of !== "*" && (of === "." ? own : of) !== namespace) return false;
+      if (!wanted.startsWith("*")) return this.#hosts.resolve(wanted, namespace) === host;
+      const names = [host, `${name}.${namespace}.svc.cluster.local`];
+      return names.some((one) => one === wanted || wildcardHolds(wanted, one));
+    });
+  }
+}
+
+/** Marks services that some clients of this host do not see. `bareOf`: the cluster by which these reach a port all the same. */
+export function markUnseen(
+  services: readonly Service[],
+  clients: readonly Sight[],
+  meshPolicy: Snapshot["outboundPolicy"],
+  bareOf: (service: number, port: ServicePort) => number | undefined,
+): readonly Service[] {
+  const limited = clients.map(({ hides, outboundPolicy = meshPolicy }) => ({
+    hides: new Set(hides),
+    mayPass: outboundPolicy === "allow_any",
+  }));
+  if (limited.every(({ hides }) => hides.size === 0)) return services;
+  return services.map((service, index) => {
+    const blindTo = ({ port }: ServicePort) =>
+      limited.filter(({ hides }) => hides.has(hiddenKey(index, port)));
+    const { ports, isExternal } = service;
+    if (ports.every((port) => blindTo(port).length === 0)) return service;
+    const isUnseen = ports.every((port) => blindTo(port).length === limited.length);
+    // A name of the mesh is nobody else's: without an answer, what may pass could not.
+    if (isUnseen && (isExternal || limited.every(({ mayPass }) => !mayPass)))
+      return { ...service, isUnseen: true as const };
+    return {
+      ...service,
+      ports: ports.map((port) =>
+        blindTo(port).some(({ mayPass }) => mayPass)
+          ? { ...port, bare: bareOf(index, port) }
+          : port,
+      ),
+    };
+  });
+}

@@ -1,0 +1,354 @@
+// What the traffic policy of a DestinationRule comes to for one cluster.
+// https://istio.io/latest/docs/reference/config/networking/destination-rule/#TrafficPolicy
+import type { TrafficPolicySpec } from "../../../api/networking/destination-rule.ts";
+import { isIpv6Text } from "../../../base/net/ip-text.ts";
+import type { KeepaliveTimes } from "../../../base/net/net.ts";
+import type {
+  AppPool,
+  ClientTls,
+  Cluster,
+  ClusterLimits,
+  Greeting,
+  HashBy,
+  OutlierPolicy,
+  Warmup,
+} from "../../clusters.ts";
+import type { Labels } from "../../match/labels.ts";
+import { type MergedRule, milliseconds, type Subset } from "./destination-rules.ts";
+
+type PortPolicy = NonNullable<TrafficPolicySpec["portLevelSettings"]>[number];
+/** The sections that override each other whole. */
+type Sections = Pick<PortPolicy, "loadBalancer" | "connectionPool" | "outlierDetection" | "tls">;
+export interface ClusterPolicy {
+  readonly balancer: Cluster["balancer"];
+  /** What not every cluster has. */
+  readonly options: Pick<
+    Cluster,
+    "hashBy" | "hashPlaces" | "locality" | "warmup" | "speaks" | "http2" | "greeting"
+  >;
+  /** To where the client was going. */
+  readonly passesThrough: boolean;
+  readonly limits: ClusterLimits;
+  readonly outlier: OutlierPolicy | undefined;
+  /** Undefined: mTLS wherever the endpoint can ("auto mTLS"). `outside`: as `clientTls` says. */
+  readonly tls: "disable" | "mutual" | "outside" | undefined;
+  readonly clientTls: ClientTls | undefined;
+  /** With `mutual`: identities that are accepted. Undefined: each endpoint's own. */
+  readonly peers: readonly string[] | undefined;
+}
+
+export function findSubset(rule: MergedRule | undefined, name: string): Subset | undefined {
+  return rule?.subsets.find((subset) => subset.name === name);
+}
+
+export const subsetLabels = (subset: Subset): Labels => subset.labels ?? {};
+
+export function policyOf(
+  rule: MergedRule | undefined,
+  subset: Subset | undefined,
+  port: number,
+): ClusterPolicy {
+  const greeting = greetingOf(subset?.trafficPolicy) ?? greetingOf(rule?.policy);
+  const sections = subsetSections(topSections(rule?.policy, port), subset?.trafficPolicy, port);
+  return {
+    balancer: balancerOf(sections),
+    options: {
+      ...withValue("hashBy", hashByOf(sections)),
+      ...withValue("hashPlaces", hashPlacesOf(sections)),
+      ...withValue("locality", localityPolicyOf(sections)),
+      ...withValue("warmup", warmupOf(sections)),
+      ...withValue("speaks", speaksOf(sections)),
+      ...withValue("http2", http2Of(sections)),
+      ...withValue("greeting", greeting),
+    },
+    passesThrough: sections.loadBalancer?.simple === "PASSTHROUGH",
+    limits: {
+      ...limitsOf(
+        sections,
+        subset?.trafficPolicy?.retryBudget ?? rule?.policy?.retryBudget, // no port has its own
+      ),
+      // The next request may be another client's.
+      ...(greeting?.is === "proxy_header" ? { maxRequestsPerConnection: 1 } : {}),
+    },
+    outlier: outlierOf(sections),
+    ...tlsOf(sections),
+  };
+}
+
+/** No port has its own. */
+function greetingOf(policy: TrafficPolicySpec | undefined): Greeting | undefined {
+  const { tunnel, proxyProtocol } = policy ?? {};
+  if (tunnel !== undefined) {
+    const host = isIpv6Text(tunnel.targetHost) ? `[${tunnel.targetHost}]` : tunnel.targetHost;
+    const by = tunnel.protocol === "POST" ? tunnel.protocol : undefined;
+    return { is: "tunnel", to: `${host}:${tunnel.targetPort}`, ...(by && { by }) };
+  }
+  return proxyProtocol && { is: "proxy_header", version: proxyProtocol.version === "V2" ? 2 : 1 };
+}
+
+const portPolicy = (policy: TrafficPolicySpec | undefined, port: number): PortPolicy | undefined =>
+  policy?.portLevelSettings?.find((settings) => settings.port.number === port);
+
+/** A port's settings replace the whole: what they leave out is at its default, not at what stands above. */
+const topSections = (policy: TrafficPolicySpec | undefined, port: number): Sections =>
+  portPolicy(policy, port) ?? policy ?? {};
+
+function subsetSections(
+  top: Sections,
+  policy: TrafficPolicySpec | undefined,
+  port: number,
+): Sections {
+  if (policy === undefined) return top;
+  return (
+    portPolicy(policy, port) ?? {
+      loadBalancer: policy.loadBalancer ?? top.loadBalancer,
+      connectionPool: policy.connectionPool ?? top.connectionPool,
+      outlierDetection: policy.outlierDetection ?? top.outlierDetection,
+      tls: policy.tls ?? top.tls,
+    }
+  );
+}
+
+/** Envoy's. */
+const ENDPOINTS_FOR_ZONES = 6;
+
+function localityPolicyOf({ loadBalancer }: Sections): Cluster["locality"] {
+  const byZone = loadBalancer?.zoneAwareLbSetting;
+  if (byZone !== undefined)
+    return byZone.enabled === false
+      ? "off"
+      : {
+          ...withValue("failover", byZone.failover),
+          ...withValue("labels", byZone.failoverPriority),
+          zonesFrom: byZone.minClusterSize ?? ENDPOINTS_FOR_ZONES,
+        };
+  const given = loadBalancer?.localityLbSetting;
+  if (given === undefined) return undefined;
+  if (given.enabled === false) return "off";
+  const distribute = given.distribute?.map(({ from, to }) => ({
+    from,
+    to: Object.entries(to).map(([place, weight]) => ({ to: place, weight })),
+  }));
+  return {
+    ...withValue("distribute", distribute),
+    ...withValue("failover", given.failover),
+    ...withValue("labels", given.failoverPriority),
+  };
+}
+
+function warmupOf({ loadBalancer }: Sections): Warmup | undefined {
+  const {
+    simple = "LEAST_REQUEST",
+    consistentHash,
+    warmup,
+    warmupDurationSecs,
+  } = loadBalancer ?? {};
+  const durationMs = milliseconds(warmup?.duration ?? warmupDurationSecs, 0);
+  if (durationMs === 0 || consistentHash !== undefined || simple === "RANDOM") return undefined;
+  return {
+    durationMs,
+    minimumPercent: warmup?.minimumPercent ?? 10,
+    aggression: warmup?.aggression ?? 1,
+  };
+}
+
+function balancerOf({ loadBalancer }: Sections): Cluster["balancer"] {
+  if (loadBalancer?.consistentHash !== undefined) return "consistent_hash";
+  if (loadBalancer?.simple === "ROUND_ROBIN") return "round_robin";
+  return loadBalancer?.simple === "RANDOM" ? "random" : "least_request";
+}
+
+function hashByOf({ loadBalancer }: Sections): HashBy | undefined {
+  const given = loadBalancer?.consistentHash;
+  if (given === undefined) return undefined;
+  const { httpHeaderName: header, httpQueryParameterName: query, httpCookie: cookie } = given;
+  if (header !== undefined) return { is: "header", name: header.toLowerCase() };
+  if (cookie !== undefined)
+    return { is: "cookie", name: cookie.name, ...withValue("sets", cookieAttributes(cookie)) };
+  return query === undefined ? { is: "source_ip" } : { is: "query", name: query };
+}
+
+type HttpCookie = NonNullable<
+  NonNullable<NonNullable<Sections["loadBalancer"]>["consistentHash"]>["httpCookie"]
+>;
+
+/** In Envoy's order. Undefined: no cookie is set. */
+function cookieAttributes({ ttl, path, attributes = [] }: HttpCookie): string | undefined {
+  const ms = milliseconds(ttl, undefined);
+  if (ms === undefined) return undefined;
+  const age = ms === 0 ? [] : [`Max-Age=${Math.ceil(ms / 1000)}`];
+  const further = attributes.map(({ name, value }) => (value ? `${name}=${value}` : name));
+  return [...age, ...(path ? [`Path=${path}`] : []), ...further, "HttpOnly"].join("; ");
+}
+
+const PLACES_MAX = 2 ** 20;
+const PLACES_USUAL = 2 ** 14;
+
+function hashPlacesOf({ loadBalancer }: Sections): number | undefined {
+  const { ringHash, maglev, minimumRingSize } = loadBalancer?.consistentHash ?? {};
+  const wanted = maglev?.tableSize ?? ringHash?.minimumRingSize ?? minimumRingSize ?? 0;
+  if (wanted <= PLACES_USUAL) return undefined;
+  return Math.min(PLACES_MAX, 2 ** Math.ceil(Math.log2(wanted)));
+}
+
+/** As in Istio, useClientProtocol overrules the other. */
+function speaksOf({ connectionPool }: Sections): Cluster["speaks"] {
+  const { useClientProtocol, h2UpgradePolicy } = connectionPool?.http ?? {};
+  if (useClientProtocol === true) return "client";
+  return h2UpgradePolicy === "UPGRADE" ? "http2" : undefined;
+}
+
+function http2Of({ connectionPool }: Sections): Cluster["http2"] {
+  const { maxConcurrentStreams, http2KeepAlive } = connectionPool?.http ?? {};
+  const pingEveryMs = milliseconds(http2KeepAlive?.interval, undefined);
+  if (!maxConcurrentStreams && pingEveryMs === undefined) return undefined;
+  return {
+    ...withValue("streamsMax", maxConcurrentStreams || undefined),
+    ...(pingEveryMs === undefined
+      ? {}
+      : { pingEveryMs, pongWithinMs: milliseconds(http2KeepAlive?.timeout, 20_000) }),
+  };
+}
+
+/** For an app beside the agent. What is not said is as for apps without limits. */
+export function appPoolOf(
+  connectionPool: NonNullable<Sections["connectionPool"]>,
+): Pick<AppPool, "limits" | "speaks" | "http2"> {
+  const { tcp, http } = connectionPool;
+  const {
+    connectTimeoutMs,
+    idleTimeoutMs,
+    retryBudget: _,
+    ...limits
+  } = limitsOf({ connectionPool }, undefined);
+  const saysIdle = http?.idleTimeout !== undefined || tcp?.idleTimeout !== undefined;
+  return {
+    limits: {
+      ...limits,
+      ...withValue(
+        "connectTimeoutMs",
+        tcp?.connectTimeout === undefined ? undefined : connectTimeoutMs,
+      ),
+      ...withValue("idleTimeoutMs", saysIdle ? idleTimeoutMs : undefined),
+    },
+    ...withValue("speaks", http?.h2UpgradePolicy === "UPGRADE" ? "http2" : undefined),
+    ...withValue("http2", http2Of({ connectionPool })),
+  };
+}
+
+const UNLIMITED = 2 ** 31 - 1;
+
+export const DEFAULT_LIMITS: ClusterLimits = {
+  maxConnections: UNLIMITED,
+  connectTimeoutMs: 10_000,
+  maxPendingRequests: UNLIMITED,
+  maxRequests: UNLIMITED,
+  maxRequestsPerConnection: UNLIMITED,
+  maxRetries: UNLIMITED,
+  retryBudget: { percent: 20, minConcurrency: 3 },
+  idleTimeoutMs: 3_600_000,
+};
+
+function limitsOf(
+  { connectionPool }: Sections,
+  budget: TrafficPolicySpec["retryBudget"],
+): ClusterLimits {
+  if (connectionPool === undefined && budget === undefined) return DEFAULT_LIMITS;
+  const { tcp, http } = connectionPool ?? {};
+  return {
+    // 0 means unlimited in all of these, as in Istio.
+    maxConnections: tcp?.maxConnections || UNLIMITED,
+    connectTimeoutMs: milliseconds(tcp?.connectTimeout, DEFAULT_LIMITS.connectTimeoutMs),
+    maxPendingRequests: http?.http1MaxPendingRequests || UNLIMITED,
+    maxRequests: http?.http2MaxRequests || UNLIMITED,
+    maxRequestsPerConnection: http?.maxRequestsPerConnection || UNLIMITED,
+    maxRetries: http?.maxRetries || UNLIMITED,
+    ...retryBudgetOf(budget, http?.maxRetries),
+    idleTimeoutMs:
+      milliseconds(http?.idleTimeout ?? tcp?.idleTimeout, DEFAULT_LIMITS.idleTimeoutMs) ||
+      UNLIMITED,
+    ...(tcp === undefined ? {} : lifeOf(tcp)),
+  };
+}
+
+type TcpSettings = NonNullable<NonNullable<Sections["connectionPool"]>["tcp"]>;
+
+function lifeOf({ idleTimeout, maxConnectionDuration, tcpKeepalive }: TcpSettings) {
+  return {
+    ...withValue("tcpIdleTimeoutMs", milliseconds(idleTimeout, undefined)),
+    ...withValue("maxConnectionMs", milliseconds(maxConnectionDuration, undefined)),
+    ...withValue("keepalive", tcpKeepalive && keepaliveOf(tcpKeepalive)),
+  };
+}
+
+/** The kernel's bounds (tcp(7)). */
+const KEEPALIVE_SECONDS_MAX = 32_767;
+const KEEPALIVE_PROBES_MAX = 127;
+
+function keepaliveOf({
+  probes,
+  time,
+  interval,
+}: NonNullable<TcpSettings["tcpKeepalive"]>): KeepaliveTimes {
+  const seconds = (text: string | undefined): number | undefined => {
+    const ms = milliseconds(text, undefined);
+    return ms && Math.min(Math.ceil(ms / 1000), KEEPALIVE_SECONDS_MAX);
+  };
+  return {
+    ...withValue("idleSeconds", seconds(time)),
+    ...withValue("intervalSeconds", seconds(interval)),
+    ...withValue("probes", probes ? Math.min(probes, KEEPALIVE_PROBES_MAX) : undefined),
+  };
+}
+
+const withValue = <K extends string, V>(name: K, value: V | undefined): { [_ in K]?: V } =>
+  (value === undefined ? {} : { [name]: value }) as { [_ in K]?: V };
+
+/** As in Envoy, a budget takes the place of maxRetries; one that nobody wrote leaves it alone. */
+function retryBudgetOf(
+  budget: TrafficPolicySpec["retryBudget"],
+  maxRetries: number | undefined,
+): Pick<ClusterLimits, "retryBudget"> {
+  if (budget === undefined && maxRetries !== undefined && maxRetries > 0) return {};
+  const { percent = 20, minRetryConcurrency = 3 } = budget ?? {};
+  const overMs = milliseconds(budget?.budgetInterval, 0);
+  const recent = overMs === 0 ? {} : { overMs };
+  return { retryBudget: { percent, minConcurrency: minRetryConcurrency, ...recent } };
+}
+
+function outlierOf({ outlierDetection: given }: Sections): OutlierPolicy | undefined {
+  if (given === undefined) return undefined;
+  return {
+    consecutive5xx: given.consecutive5xxErrors ?? 5,
+    consecutiveGatewayErrors: given.consecutiveGatewayErrors ?? 0,
+    intervalMs: milliseconds(given.interval, 10_000),
+    baseEjectionMs: milliseconds(given.baseEjectionTime, 30_000),
+    maxEjectionPercent: given.maxEjectionPercent ?? 10,
+    minHealthPercent: given.minHealthPercent ?? 0,
+    ...(given.splitExternalLocalOriginErrors === true
+      ? { consecutiveLocal: given.consecutiveLocalOriginFailures || 5 }
+      : {}),
+    ...withValue("errorCodes", given.outlierDetectionHttpErrorCodes),
+  };
+}
+
+function tlsOf({ tls }: Sections): Pick<ClusterPolicy, "tls" | "clientTls" | "peers"> {
+  const none = { clientTls: undefined, peers: undefined };
+  if (tls === undefined) return { ...none, tls };
+  if (tls.mode === "DISABLE") return { ...none, tls: "disable" };
+  const names = tls.subjectAltNames?.length ? tls.subjectAltNames : undefined;
+  if (tls.mode === "ISTIO_MUTUAL") return { ...none, tls: "mutual", peers: names };
+  const isMutual = tls.mode === "MUTUAL";
+  const clientTls = {
+    ...withValue("serverName", tls.sni?.toLowerCase()),
+    ...withValue("names", names),
+    ...withValue("caFile", tls.caCertificates),
+    ...withValue("caCredential", tls.insecureSkipVerify ? undefined : tls.credentialName),
+    ...withValue("crlFile", tls.caCrl),
+    ...withValue("credential", isMutual ? tls.credentialName : undefined),
+    ...withValue("certificateFile", isMutual ? tls.clientCertificate : undefined),
+    ...withValue("keyFile", isMutual ? tls.privateKey : undefined),
+    ...withValue("skipsVerification", tls.insecureSkipVerify || undefined),
+  };
+  return { ...none, tls: "outside", clientTls };
+}

@@ -1,0 +1,152 @@
+// `accessLogging` of the Telemetry resources that apply to a workload, by Istio's rules: a layer that names providers replaces the inherited
+// ones, and an entry without providers changes all that are in use.
+import {
+  compileFormat,
+  ISTIO_TEXT_FORMAT,
+  type LogFormat,
+} from "../../../api/telemetry/access-format.ts";
+import { compileCallFilter } from "../../../api/telemetry/call-filter.ts";
+import {
+  facilityNumber,
+  isSyslogAddress,
+  type LogFormatSpec,
+  logFileName,
+  meshFormat,
+  STDOUT_PATH,
+} from "../../../api/telemetry/log-providers.ts";
+import type { TelemetrySpec } from "../../../api/telemetry/telemetry.ts";
+import type { AccessRule, LogDestination, Side, Telemetry } from "../../telemetry.ts";
+import type { Rule } from "../inputs/sources.ts";
+import { matchesSide, type TelemetryProviders } from "./telemetry-providers.ts";
+
+/** Istio's built-in provider: standard output. */
+const ENVOY = "envoy";
+/** Stands for `accessLogFile`. No provider can have this name. */
+const MESH_FILE = "";
+const MIB = 1_048_576;
+
+/** Warns of each name that is no provider of access logs. */
+export function checkAccessLogs(
+  resources: readonly Rule<TelemetrySpec>[],
+  providers: TelemetryProviders,
+): void {
+  const expect = (name: string, document: string, path: string): void => {
+    if (name !== ENVOY || providers.named(name) !== undefined)
+      providers.expect(name, ["envoyFileAccessLog", "syslog", "envoyOtelAls"], document, path);
+  };
+  const { config } = providers;
+  for (const [i, name] of config?.spec.defaultProviders?.accessLogging?.entries() ?? [])
+    expect(name, config?.title ?? "", `spec.defaultProviders.accessLogging[${i}]`);
+  for (const { title, spec } of resources)
+    for (const [i, entry] of spec.accessLogging?.entries() ?? [])
+      for (const [j, { name }] of entry.providers?.entries() ?? [])
+        expect(name, title, `spec.accessLogging[${i}].providers[${j}].name`);
+}
+
+/** `layers`: the widest first. */
+export function compileAccessLogs(
+  layers: readonly TelemetrySpec[],
+  providers: TelemetryProviders,
+): Pick<Telemetry, "accessLogs"> {
+  const [client, server] = [
+    rulesOf(layers, "client", providers),
+    rulesOf(layers, "server", providers),
+  ];
+  return client.length + server.length === 0 ? {} : { accessLogs: { client, server } };
+}
+
+type Entry = NonNullable<TelemetrySpec["accessLogging"]>[number];
+
+/** The entry that holds for each provider in use. */
+type InUse = ReadonlyMap<string, Entry>;
+
+function withLayer(before: InUse, entries: readonly Entry[]): InUse {
+  const namesOf = (entry: Entry): string[] => (entry.providers ?? []).map(({ name }) => name);
+  const named = entries.flatMap(namesOf);
+  const all = named.length === 0 ? [...before.keys()] : named;
+  const inUse = new Map(named.length === 0 ? before : []);
+  for (const entry of entries)
+    for (const name of namesOf(entry).length > 0 ? namesOf(entry) : all) inUse.set(name, entry);
+  return inUse;
+}
+
+function rulesOf(
+  layers: readonly TelemetrySpec[],
+  side: Side,
+  providers: TelemetryProviders,
+): AccessRule[] {
+  const { defaultProviders, accessLogFile } = providers.config?.spec ?? {};
+  const given = defaultProviders?.accessLogging ?? [];
+  const defaults = given.length === 0 && accessLogFile ? [MESH_FILE] : given;
+  const inUse = layers
+    .map(({ accessLogging = [] }) =>
+      accessLogging.filter((one) => matchesSide(one.match?.mode, side)),
+    )
+    .reduce(withLayer, new Map(defaults.map((name) => [name, {}])));
+  const rules = [...inUse].flatMap(([name, { disabled, filter }]) => {
+    const output = disabled === true ? undefined : outputOf(name, providers);
+    return output === undefined ? [] : [{ ...output, filter: filter?.expression }];
+  });
+  return [
+    ...new Map(rules.filter(isRunnable).map((rule) => [JSON.stringify(rule), rule])).values(),
+  ];
+}
+
+/** Data threads rely on this check, whichever version of the server accepted the resource. */
+const isRunnable = ({ format, filter }: AccessRule): boolean =>
+  compileFormat(format, "").ok &&
+  compileFormat({ labels: format.labels }, "").ok &&
+  (filter === undefined || compileCallFilter(filter).ok);
+
+function outputOf(
+  name: string,
+  providers: TelemetryProviders,
+): Omit<AccessRule, "filter"> | undefined {
+  const { envoyFileAccessLog: file, syslog, envoyOtelAls: otlp } = providers.named(name) ?? {};
+  if (file !== undefined) {
+    const to = fileAt(file.path ?? STDOUT_PATH, file.rotation);
+    return to && { to, format: formatOf(file.logFormat, file.omitEmptyValues) };
+  }
+  if (syslog !== undefined) {
+    const { address = "/dev/log", facility = "local0", logFormat } = syslog;
+    const to = { is: "syslog", address, facility: facilityNumber(facility) } as const;
+    return isSyslogAddress(address) ? { to, format: formatOf(logFormat) } : undefined;
+  }
+  if (otlp !== undefined) {
+    const { logName = "otel_envoy_accesslog", logFormat } = otlp;
+    const collector = providers.collector(name);
+    const format = { ...formatOf(logFormat), text: logFormat?.text ?? ISTIO_TEXT_FORMAT };
+    return collector && { to: { is: "otlp", collector, logName }, format };
+  }
+  return providers.named(name) === undefined ? builtIn(name, providers) : undefined;
+}
+
+function builtIn(
+  name: string,
+  { config }: TelemetryProviders,
+): Omit<AccessRule, "filter"> | undefined {
+  if (name !== ENVOY && name !== MESH_FILE) return undefined;
+  const to = fileAt(name === ENVOY ? STDOUT_PATH : (config?.spec.accessLogFile ?? ""));
+  const format = meshFormat(config?.spec ?? {});
+  return to && format.ok ? { to, format: format.value } : undefined;
+}
+
+function fileAt(
+  path: string,
+  rotation: {
+    readonly maxMegabytes?: number | undefined;
+    readonly maxFiles?: number | undefined;
+  } = {},
+): LogDestination | undefined {
+  if (path === STDOUT_PATH) return { is: "stdout" };
+  const { maxMegabytes = 50, maxFiles = 3 } = rotation;
+  const name = logFileName(path);
+  return name === undefined
+    ? undefined
+    : { is: "file", name, maxBytes: maxMegabytes * MIB, maxFiles };
+}
+
+function formatOf(spec: LogFormatSpec, omitsEmpty = spec?.omitEmptyValues): LogFormat {
+  if (spec?.labels === undefined) return { text: spec?.text ?? ISTIO_TEXT_FORMAT, omitsEmpty };
+  return { labels: spec.labels as LogFormat["labels"], omitsEmpty };
+}

@@ -1,0 +1,233 @@
+// AuthorizationPolicies of a workload, as authorize.ts asks them: those of its namespace and of the root namespace whose selector
+// its labels hold. https://istio.io/latest/docs/reference/config/security/authorization-policy/
+import { claimPathOf, isDryRun } from "../../../api/schema/policy-values.ts";
+import type {
+  AuthorizationPolicySpec,
+  AuthorizationRuleSpec,
+} from "../../../api/security/security.ts";
+import type {
+  Authorization,
+  AuthorizationRule,
+  AuthorizationRules,
+  ConditionMatch,
+  OperationMatch,
+  OutsideRules,
+  Patterns,
+  SourceMatch,
+} from "../../authorization-rules.ts";
+import { AUTHORITY } from "../../authz/clauses.ts";
+import { comparedHost } from "../../match/hosts.ts";
+import type { Rule } from "../inputs/sources.ts";
+import type { Authorities } from "./ext-authz.ts";
+import { type Governed, reachOf } from "./policy-targets.ts";
+
+interface MeshRules {
+  readonly rootNamespace: string;
+  readonly trustDomain: string;
+  /** Default: there are none. */
+  readonly authorities?: Authorities;
+  /** A path with a slash at its end means the same as without. */
+  readonly endsAlike?: boolean;
+}
+
+export function compileAuthorization(
+  policies: readonly Rule<AuthorizationPolicySpec>[],
+  workload: Governed,
+  mesh: MeshRules,
+): Authorization {
+  const enforced = noRules();
+  const dryRun = noRules();
+  const asking: Asking[] = [];
+  let hasDryRun = false;
+  for (const one of policies) {
+    const { annotations, spec } = one;
+    const policy = rulesOf(one, workload, mesh);
+    if (policy === undefined) continue;
+    const action = ACTIONS[spec.action ?? "ALLOW"];
+    const isTried = isDryRun(annotations);
+    if (action === "ask") {
+      // Nobody is asked as a dry run.
+      if (!isTried) asking.push({ provider: spec.provider?.name ?? "", policy });
+      continue;
+    }
+    dryRun[action].push(policy);
+    if (isTried) hasDryRun ||= action !== "audit";
+    else enforced[action].push(policy);
+  }
+  const { outside, unknown } = askOutside(asking, mesh.authorities);
+  const { deny, allow, audit } = enforced;
+  return {
+    deny: [...unknown, ...deny],
+    allow,
+    ...given("outside", filled(outside)),
+    ...given("audit", filled(audit)),
+    ...(hasDryRun ? { dryRun: { deny: [...unknown, ...dryRun.deny], allow: dryRun.allow } } : {}),
+  };
+}
+
+const filled = <T>(list: readonly T[]): readonly T[] | undefined =>
+  list.length === 0 ? undefined : list;
+
+/** Undefined: the policy is not for that workload. */
+function rulesOf(
+  one: Rule<AuthorizationPolicySpec>,
+  workload: Governed,
+  mesh: MeshRules,
+): AuthorizationRules | undefined {
+  const { name, namespace, spec } = one;
+  const reach = reachOf(one, workload, mesh.rootNamespace);
+  if (reach === undefined) return undefined;
+  const place = { namespace, trustDomain: mesh.trustDomain, endsAlike: mesh.endsAlike };
+  const rules = (spec.rules ?? []).map((rule) => compileRule(rule, place));
+  return { policy: `${namespace}/${name}`, ...reach, rules };
+}
+
+interface Asking {
+  readonly provider: string;
+  readonly policy: AuthorizationRules;
+}
+
+/** By authority, in Istio's order: by name. `unknown`: policies that ask one that there is not; they refuse what they match. */
+function askOutside(
+  asking: readonly Asking[],
+  authorities: Authorities = new Map(),
+): { readonly outside: readonly OutsideRules[]; readonly unknown: readonly AuthorizationRules[] } {
+  const of = (name: string): AuthorizationRules[] =>
+    asking.filter(({ provider }) => provider === name).map(({ policy }) => policy);
+  const names = [...new Set(asking.map(({ provider }) => provider))].sort();
+  return {
+    outside: names.flatMap((name) => {
+      const authority = authorities.get(name);
+      return authority === undefined ? [] : [{ authority, policies: of(name) }];
+    }),
+    unknown: names
+      .filter((name) => !authorities.has(name))
+      .flatMap((lacks) => of(lacks).map((policy) => ({ ...policy, lacks }))),
+  };
+}
+
+const ACTIONS = { ALLOW: "allow", DENY: "deny", AUDIT: "audit", CUSTOM: "ask" } as const;
+const noRules = (): Record<"deny" | "allow" | "audit", AuthorizationRules[]> => ({
+  deny: [],
+  allow: [],
+  audit: [],
+});
+
+type SourceSpec = NonNullable<AuthorizationRuleSpec["from"]>[number]["source"];
+type OperationSpec = NonNullable<AuthorizationRuleSpec["to"]>[number]["operation"];
+type ConditionSpec = NonNullable<AuthorizationRuleSpec["when"]>[number];
+
+/** Where the policy stands: some values mean something only there. */
+interface PolicyPlace {
+  readonly namespace: string;
+  readonly trustDomain: string;
+  /** A path with a slash at its end means the same as without. */
+  readonly endsAlike?: boolean | undefined;
+}
+
+const compileRule = (rule: AuthorizationRuleSpec, place: PolicyPlace): AuthorizationRule => ({
+  from: (rule.from ?? []).map(({ source }) => compileSource(source, place)),
+  to: (rule.to ?? []).map(({ operation }) => compileOperation(operation, place.endsAlike)),
+  when: (rule.when ?? []).map((condition) => compileCondition(condition, place)),
+});
+
+const compileSource = (source: SourceSpec, place: PolicyPlace): SourceMatch => ({
+  ...source,
+  ...given("principals", principals(source.principals, place)),
+  ...given("notPrincipals", principals(source.notPrincipals, place)),
+  ...given("serviceAccounts", accounts(source.serviceAccounts, place)),
+  ...given("notServiceAccounts", accounts(source.notServiceAccounts, place)),
+  ...given("trustDomains", trustDomains(source.trustDomains, place)),
+  ...given("notTrustDomains", trustDomains(source.notTrustDomains, place)),
+});
+
+type Compile = (patterns: Patterns | undefined, place: PolicyPlace) => Patterns | undefined;
+
+/** Means "this mesh" in everybody's policies, whatever the trust domain is called (Istio's alias). */
+const THIS_MESH = "cluster.local";
+
+export const principals: Compile = (patterns, { trustDomain }) =>
+  patterns?.map((pattern) => {
+    const bare = pattern.startsWith("spiffe://") ? pattern.slice(9) : pattern;
+    return bare.startsWith(`${THIS_MESH}/`) ? trustDomain + bare.slice(THIS_MESH.length) : bare;
+  });
+
+const trustDomains: Compile = (patterns, { trustDomain }) =>
+  patterns?.map((pattern) => (pattern === THIS_MESH ? trustDomain : pattern));
+
+/** A bare name is an account of the policy's own namespace, in the root namespace too. */
+const accounts: Compile = (names, { namespace }) =>
+  names?.map((name) => (name.includes("/") ? name : `${namespace}/${name}`));
+
+const hostNames: Compile = (patterns) => patterns?.map(comparedHost);
+
+export const compileOperation = (
+  { ports, notPorts, ...rest }: OperationSpec,
+  endsAlike = false,
+): OperationMatch => ({
+  ...rest,
+  ...(endsAlike ? given("paths", rest.paths?.flatMap(bothEnds)) : {}),
+  ...(endsAlike ? given("notPaths", rest.notPaths?.flatMap(bothEnds)) : {}),
+  ...given("ports", ports?.map(Number)),
+  ...given("notPorts", notPorts?.map(Number)),
+});
+
+/** With and without a slash at the end. `/a/*` takes `/a/`, so it takes `/a` too. */
+function bothEnds(pattern: string): string[] {
+  const [, parent] = /^([^*].*)\/(?:\*|\{\*\*\})$/.exec(pattern) ?? [];
+  if (parent !== undefined) return [pattern, parent];
+  if (pattern === "/" || pattern.endsWith("*") || pattern.endsWith("{**}")) return [pattern];
+  return [pattern, pattern.endsWith("/") ? pattern.slice(0, -1) : `${pattern}/`];
+}
+
+function compileCondition(
+  { key, values, notValues }: ConditionSpec,
+  place: PolicyPlace,
+): ConditionMatch {
+  const parsed = parseKey(key);
+  const as = valuesOf(parsed);
+  return {
+    key: parsed,
+    ...given("values", as(values, place)),
+    ...given("notValues", as(notValues, place)),
+  };
+}
+
+function valuesOf(key: ConditionMatch["key"]): Compile {
+  if (key.is === "source.principal") return principals;
+  if (key.is === "source.serviceAccount") return accounts;
+  if (key.is === "source.trustDomain") return trustDomains;
+  const isHost = key.is === "connection.sni" || (key.is === "header" && key.name === AUTHORITY);
+  return isHost ? hostNames : (patterns) => patterns;
+}
+
+function parseKey(key: string): ConditionMatch["key"] {
+  switch (key) {
+    case "source.ip":
+    case "remote.ip":
+    case "source.namespace":
+    case "source.serviceAccount":
+    case "source.trustDomain":
+    case "source.principal":
+    case "destination.ip":
+    case "destination.port":
+    case "connection.sni":
+    case "request.auth.principal":
+      return { is: key };
+    case "request.auth.audiences":
+      return { is: "claim", path: ["aud"], key };
+    case "request.auth.presenter":
+      return { is: "claim", path: ["azp"], key };
+    default: {
+      const path = claimPathOf(key);
+      if (path !== undefined) return { is: "claim", path, key };
+      const name = key.slice("request.headers[".length, -1).toLowerCase();
+      // Envoy knows the host by one name only.
+      return { is: "header", name: name === "host" ? AUTHORITY : name };
+    }
+  }
+}
+
+/** Leaves absent what is absent: an empty list and none mean different things. */
+const given = <K extends string, V>(name: K, value: V | undefined): { [name in K]?: V } =>
+  value === undefined ? {} : ({ [name]: value } as { [name in K]?: V });

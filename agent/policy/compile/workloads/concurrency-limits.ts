@@ -1,0 +1,56 @@
+// The ConcurrencyLimit of a workload. One holds: its namespace's before the root namespace's, and of those one that selects before one that does not.
+import type { ConcurrencyLimitSpec } from "../../../api/ironmesh/concurrency-limit.ts";
+import { parseDuration } from "../../../api/schema/duration.ts";
+import type { Labels } from "../../match/labels.ts";
+import { labelsHold } from "../../match/labels.ts";
+import type { ConcurrencyLimit } from "../../snapshot.ts";
+import type { SlotDraft } from "../inputs/allocators.ts";
+import type { ProblemList, Rule } from "../inputs/sources.ts";
+import { principals } from "./authorization.ts";
+
+/** Callers are counted in so many places: two come to the same one by chance. */
+const PLACES = 61;
+const QUEUE_REQUESTS = 100;
+
+interface Deps {
+  readonly mesh: { readonly rootNamespace: string; readonly trustDomain: string };
+  readonly slots: SlotDraft;
+  readonly problems: ProblemList;
+}
+
+export function compileConcurrencyLimit(
+  policies: readonly Rule<ConcurrencyLimitSpec>[],
+  workload: { readonly name: string; readonly namespace: string; readonly labels: Labels },
+  { mesh, slots, problems }: Deps,
+): ConcurrencyLimit | undefined {
+  const rankOf = ({ namespace, spec }: Rule<ConcurrencyLimitSpec>): number =>
+    (namespace === workload.namespace ? 0 : 2) + (spec.selector === undefined ? 1 : 0);
+  const [first, second] = policies
+    .filter(({ namespace }) => [workload.namespace, mesh.rootNamespace].includes(namespace))
+    .filter(({ spec }) => labelsHold(spec.selector?.matchLabels ?? {}, workload.labels))
+    .sort((a, b) => rankOf(a) - rankOf(b));
+  if (first === undefined) return undefined;
+  const owner = `${workload.namespace}/${workload.name}`;
+  if (second !== undefined && rankOf(second) === rankOf(first))
+    problems.warn(second.title, "spec.selector", `${first.title} holds for ${owner}, not this one`);
+  const taken = Array.from({ length: PLACES + 1 }, (_, i) => slots.take(`share|${owner}|${i}`));
+  const [slot, ...places] = taken.filter((one) => one !== undefined);
+  if (slot === undefined || places.length < PLACES) {
+    problems.error(first.title, "", "finds no shared counter left on this agent: remove limits");
+    return undefined;
+  }
+  const { maxRequests, queue, weights = [] } = first.spec;
+  const timeout = parseDuration(queue?.timeout ?? "1s");
+  return {
+    name: `${first.namespace}/${first.name}`,
+    ...(maxRequests === undefined ? {} : { maxRequests }),
+    queueRequests: queue?.maxRequests ?? QUEUE_REQUESTS,
+    queueMs: timeout.ok ? timeout.value : 1_000,
+    weights: weights.map(({ weight, principals: named }) => ({
+      weight,
+      principals: principals(named, { ...mesh, namespace: first.namespace }) ?? [],
+    })),
+    slot,
+    places,
+  };
+}

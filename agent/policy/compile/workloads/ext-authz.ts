@@ -1,0 +1,163 @@
+// Outside authorities: the extensionProviders of the MeshConfig, with the services that they are.
+
+import type { ExtensionProviderSpec } from "../../../api/ironmesh/mesh-config.ts";
+import { parseDuration } from "../../../api/schema/duration.ts";
+import type { Authorization } from "../../authorization-rules.ts";
+import type { Authority } from "../../ext-authz-provider.ts";
+import type { HostBook } from "../../match/hosts.ts";
+import type { InboundPort } from "../../snapshot.ts";
+import type { ProblemList, Sources } from "../inputs/sources.ts";
+import type { ServiceSource } from "../services/services.ts";
+
+const TIMEOUT_MS = 10_000;
+const FORBIDDEN = 403;
+
+export type Authorities = ReadonlyMap<string, Authority>;
+
+/** Those whose service can be asked; why another cannot is in `problems`. */
+export function compileAuthorities(
+  sources: Sources,
+  mesh: ProviderMesh,
+  problems: ProblemList,
+): Authorities {
+  const [config] = sources.MeshConfig;
+  const found = new Map<string, Authority>();
+  config?.spec.extensionProviders?.forEach((provider, i) => {
+    const authority = compileAuthority(provider, config.namespace, mesh);
+    if (authority === undefined) return;
+    if (typeof authority !== "string") found.set(provider.name, authority);
+    else
+      problems.warn(
+        config.title,
+        `spec.extensionProviders[${i}]`,
+        `${authority}; what CUSTOM policies ask of it is refused`,
+      );
+  });
+  for (const { title, spec } of sources.AuthorizationPolicy) {
+    const name = spec.provider?.name;
+    const named = config?.spec.extensionProviders?.find((one) => one.name === name);
+    if (name === undefined || named?.envoyExtAuthzGrpc || named?.envoyExtAuthzHttp) continue;
+    const reason = named
+      ? "is no outside authority"
+      : "is in no `extensionProviders` of the MeshConfig";
+    problems.warn(
+      title,
+      "spec.provider.name",
+      `${JSON.stringify(name)} ${reason}, so what the rules match is refused`,
+    );
+  }
+  return found;
+}
+
+/** Authorities are not asked about the questions to one another without end: at an authority's own port only those are asked whose names come
+ *  before all that it has. So each question leads to one with an earlier name, or to none. */
+export function withoutLoops(
+  authorization: Authorization,
+  ports: readonly Pick<InboundPort, "appPort" | "services">[],
+  { authorities, hosts }: { readonly authorities: Authorities; readonly hosts: HostBook },
+): Authorization {
+  const { outside } = authorization;
+  if (outside === undefined) return authorization;
+  const places = [...authorities.values()].map(({ name, host, port }) => ({
+    ...{ name, port },
+    service: hosts.find(host, ""),
+  }));
+  /** Of the policies that ask `name`, by the ports that they may hold for. */
+  const portsFor = (name: string): number[] =>
+    ports.flatMap(({ appPort, services }) => {
+      const isEarlier = places.every(
+        (place) =>
+          name < place.name ||
+          !services.some(({ service, port }) => service === place.service && port === place.port),
+      );
+      return isEarlier ? [appPort] : [];
+    });
+  const spared = outside.map((rules) => {
+    const asked = portsFor(rules.authority.name);
+    if (asked.length === ports.length) return rules;
+    const policies = rules.policies.map((policy) => ({
+      ...policy,
+      ports: (policy.ports ?? asked).filter((port) => asked.includes(port)),
+    }));
+    return { ...rules, policies };
+  });
+  return { ...authorization, outside: spared };
+}
+
+export interface ProviderMesh {
+  readonly services: readonly ServiceSource[];
+  readonly hosts: HostBook;
+}
+
+/** Or why it cannot be asked. Undefined: the provider is of another kind. */
+function compileAuthority(
+  provider: ExtensionProviderSpec,
+  ownNamespace: string,
+  mesh: ProviderMesh,
+): Authority | string | undefined {
+  const { name, envoyExtAuthzGrpc: grpc, envoyExtAuthzHttp: http } = provider;
+  const spec = grpc ?? http;
+  if (spec === undefined) return undefined;
+  const found = findProviderPort(spec, ownNamespace, mesh, grpc !== undefined);
+  if (typeof found === "string") return found;
+  const timeout = parseDuration(spec.timeout ?? "");
+  const common = {
+    name,
+    ...found,
+    timeoutMs: timeout.ok ? timeout.value : TIMEOUT_MS,
+    failsOpen: spec.failOpen ?? false,
+    statusOnError: Number(spec.statusOnError ?? FORBIDDEN),
+    ...bodyOf(spec),
+  };
+  return http === undefined
+    ? { ...common, form: "grpc" }
+    : { ...common, form: "http", ...httpLists(http) };
+}
+
+const bodyOf = ({
+  includeRequestBodyInCheck: wanted,
+}: NonNullable<ExtensionProviderSpec["envoyExtAuthzGrpc"]>): Pick<Authority, "body"> =>
+  wanted === undefined
+    ? {}
+    : {
+        body: {
+          bytesMax: wanted.maxRequestBytes,
+          allowsPartial: wanted.allowPartialMessage ?? false,
+          isRaw: wanted.packAsBytes ?? false,
+        },
+      };
+
+type Place = Pick<Authority, "host" | "port">;
+
+/** The port that a provider names, or why agents cannot call it. */
+export function findProviderPort(
+  spec: { readonly service: string; readonly port: number | string },
+  ownNamespace: string,
+  { services, hosts }: ProviderMesh,
+  isGrpc: boolean,
+): Place | string {
+  const [written = "", namespace = ownNamespace] = spec.service.split("/").reverse();
+  const service = services[hosts.find(written, namespace) ?? -1];
+  if (service === undefined) return `asks ${spec.service}, which is no service of the mesh`;
+  const port = service.ports.find((one) => one.port === Number(spec.port));
+  if (port === undefined) return `asks port ${spec.port}, which ${service.host} does not have`;
+  if ((service.vip4 ?? service.vip6) === undefined)
+    return `asks ${service.host}, which has no virtual address`;
+  const isRight = port.protocol === "http" && (!isGrpc || port.speaks === "http2");
+  return isRight
+    ? { host: service.host, port: port.port }
+    : `asks port ${spec.port} of ${service.host}, which must be of protocol ${isGrpc ? "GRPC" : "HTTP"}`;
+}
+
+const httpLists = (http: NonNullable<ExtensionProviderSpec["envoyExtAuthzHttp"]>) => ({
+  pathPrefix: http.pathPrefix ?? "",
+  shown: lower(http.includeRequestHeadersInCheck),
+  added: Object.entries(http.includeAdditionalHeadersInCheck ?? {}).map(
+    ([name, value]) => [name.toLowerCase(), value] as const,
+  ),
+  toUpstreamOnAllow: lower(http.headersToUpstreamOnAllow),
+  toClientOnAllow: lower(http.headersToDownstreamOnAllow),
+  toClientOnDeny: lower(http.headersToDownstreamOnDeny),
+});
+
+const lower = (names: readonly string[] = []): string[] => names.map((name) => name.toLowerCase());

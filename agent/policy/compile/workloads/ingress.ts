@@ -1,0 +1,113 @@
+// Ports of a workload as its Sidecar changes them: where the app listens behind them, what it speaks, and how much of it callers may have at once.
+// https://istio.io/latest/docs/reference/config/networking/sidecar/#IstioIngressListener
+import type { SidecarSpec } from "../../../api/networking/sidecar.ts";
+import { type AppPool, slotsFrom } from "../../clusters.ts";
+import { canonicalAddress } from "../../match/address-block.ts";
+import type { AppPlace, InboundPort, LocalWorkload } from "../../snapshot.ts";
+import { termsOf } from "../gateways/gateway-servers.ts";
+import type { SlotDraft } from "../inputs/allocators.ts";
+import { portProtocol } from "../inputs/port-protocol.ts";
+import type { ProblemList, Rule } from "../inputs/sources.ts";
+import { appPoolOf } from "../services/traffic-policy.ts";
+
+type ConnectionPool = NonNullable<SidecarSpec["inboundConnectionPool"]>;
+
+interface Deps {
+  /** What the PeerAuthentications say of a port. */
+  mtlsOf(port: number): Pick<InboundPort, "mtls" | "mtlsBy">;
+  readonly appAddress: string;
+  readonly slots: SlotDraft;
+  readonly problems: ProblemList;
+}
+
+type Listener = NonNullable<SidecarSpec["ingress"]>[number];
+
+/** `sidecar`: undefined where none is for the workload. */
+export function withIngress(
+  workload: LocalWorkload,
+  sidecar: Rule<SidecarSpec> | undefined,
+  deps: Deps,
+): readonly InboundPort[] {
+  if (sidecar === undefined) return workload.ports;
+  const { ingress = [], inboundConnectionPool } = sidecar.spec;
+  const found = new Map(
+    workload.ports.map((port) => [`${port.appPort} ${port.protocol === "udp"}`, port]),
+  );
+  const pools = new Map<number, ConnectionPool>();
+  ingress.forEach((listener, i) => {
+    const { number } = listener.port;
+    if (listener.connectionPool !== undefined) pools.set(number, listener.connectionPool);
+    const key = `${number} false`;
+    const port = portWith(listener, found.get(key), deps);
+    found.set(key, port);
+    if (listener.tls !== undefined && port.endsTls === undefined)
+      deps.problems.warn(
+        sidecar.title,
+        `spec.ingress[${i}].tls`,
+        `is not used: a PeerAuthentication must say DISABLE for port ${number}, as in Istio`,
+      );
+  });
+  return [...found.values()].map((port) => {
+    const pool = pools.get(port.appPort) ?? inboundConnectionPool;
+    if (pool === undefined || port.protocol === "udp") return port;
+    const limits = poolAt(`${workload.namespace}/${workload.name}|${port.appPort}`, pool, deps);
+    if (limits === undefined)
+      deps.problems.error(sidecar.title, "", "finds no shared counter left on this agent");
+    return { ...port, pool: limits };
+  });
+}
+
+/** `declared`: what services say of the port; undefined: none has it. */
+function portWith(
+  { port, bind, defaultEndpoint, tls }: Listener,
+  declared: InboundPort | undefined,
+  deps: Deps,
+): InboundPort {
+  const { number, name = "", protocol } = port;
+  const base = declared ?? {
+    ...{ appAddress: deps.appAddress, appPort: number, protocol: "auto" as const, services: [] },
+    ...deps.mtlsOf(number),
+  };
+  const { speaks: _, isTls: __, takesGrpcWeb: ___, ...silent } = base as InboundPort;
+  const isSaid = declared === undefined || protocol !== undefined;
+  const spoken = isSaid ? { ...silent, ...portProtocol(protocol, name, number) } : base;
+  const endsTls = base.mtls === "disable" ? tls && termsOf(tls, isHttps(protocol)) : undefined;
+  return {
+    ...spoken,
+    ...(endsTls === undefined ? {} : { endsTls, ...within(protocol) }),
+    ...(defaultEndpoint === undefined
+      ? {}
+      : { leadsTo: { ...placeOf(defaultEndpoint), ...boundTo(bind) } }),
+  };
+}
+
+function poolAt(place: string, pool: ConnectionPool, { slots }: Deps): AppPool | undefined {
+  const first = slots.take(`inbound|${place}`);
+  const endpoint = slots.take(`inbound endpoint|${place}`);
+  if (first === undefined || endpoint === undefined) return undefined;
+  return {
+    ...appPoolOf(pool),
+    slots: { connections: first, pending: first + 1, requests: first + 2, retries: first + 3 },
+    endpoint: slotsFrom(endpoint),
+  };
+}
+
+const isHttps = (protocol = ""): boolean => protocol.toUpperCase() === "HTTPS";
+
+/** What callers say within their TLS. */
+const within = (protocol: string | undefined): Pick<InboundPort, "protocol" | "isTls"> => ({
+  protocol: isHttps(protocol) ? "http" : "tcp",
+  isTls: undefined,
+});
+
+/** No address stands for all. */
+const boundTo = (bind = "0.0.0.0"): Pick<AppPlace, "for"> =>
+  ["0.0.0.0", "::"].includes(bind) ? {} : { for: canonicalAddress(bind) ?? bind };
+
+function placeOf(text: string): NonNullable<InboundPort["leadsTo"]> {
+  if (text.startsWith("unix:")) return { address: text, port: 0 };
+  const colon = text.lastIndexOf(":");
+  const [address, port] = [text.slice(0, colon), Number(text.slice(colon + 1))];
+  if (address === "0.0.0.0" || address === "[::]") return { port };
+  return { address: address.replace(/[[\]]/g, ""), port };
+}

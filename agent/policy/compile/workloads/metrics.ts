@@ -1,0 +1,84 @@
+// `metrics` of the Telemetry resources that apply to a workload. As in Istio, the last list of providers replaces the earlier ones,
+// and an entry without providers is for those of the entry before it.
+import { parseDuration } from "../../../api/schema/duration.ts";
+import type { TelemetrySpec } from "../../../api/telemetry/telemetry.ts";
+import { ISTIO_METRICS, literalOf } from "../../../api/telemetry/telemetry-metrics.ts";
+import type { MetricsOverride, MetricsProvider, Telemetry } from "../../telemetry.ts";
+import type { Rule } from "../inputs/sources.ts";
+import type { TelemetryProviders } from "./telemetry-providers.ts";
+
+type Entry = NonNullable<TelemetrySpec["metrics"]>[number];
+
+const BUILT_IN = "prometheus";
+const INTERVAL_MS = 30_000;
+
+const defaultsOf = ({ config }: TelemetryProviders) => config?.spec.defaultProviders?.metrics;
+
+const isScraped = (name: string, providers: TelemetryProviders): boolean =>
+  providers.named(name) === undefined
+    ? name === BUILT_IN
+    : providers.named(name)?.prometheus !== undefined;
+
+/** Warns of each name that is no provider of metrics. */
+export function checkMetrics(
+  resources: readonly Rule<TelemetrySpec>[],
+  providers: TelemetryProviders,
+): void {
+  const expect = (name: string, document: string, path: string): void => {
+    if (!isScraped(name, providers))
+      providers.expect(name, ["prometheus", "opentelemetry"], document, path);
+  };
+  defaultsOf(providers)?.forEach((name, i) => {
+    expect(name, providers.config?.title ?? "", `spec.defaultProviders.metrics[${i}]`);
+  });
+  for (const { title, spec } of resources)
+    spec.metrics?.forEach((entry, i) => {
+      for (const [j, { name }] of entry.providers?.entries() ?? [])
+        expect(name, title, `spec.metrics[${i}].providers[${j}].name`);
+    });
+}
+
+/** `layers`: the widest first. */
+export function compileMetrics(
+  layers: readonly TelemetrySpec[],
+  providers: TelemetryProviders,
+): Pick<Telemetry, "metrics"> {
+  const entries = layers.flatMap(({ metrics = [] }) => metrics);
+  if (entries.length === 0 && defaultsOf(providers) === undefined) return {};
+  let names = defaultsOf(providers) ?? [BUILT_IN];
+  const scoped = entries.map((entry) => {
+    if (entry.providers?.length) names = entry.providers.map(({ name }) => name);
+    return { entry, names };
+  });
+  const metrics = [...new Set(names)].flatMap((name): MetricsProvider[] => {
+    const collector = providers.named(name)?.opentelemetry && providers.collector(name);
+    if (collector === undefined && !isScraped(name, providers)) return [];
+    const own = scoped.flatMap((one) => (one.names.includes(name) ? one.entry : []));
+    const interval = parseDuration(
+      own.findLast((one) => one.reportingInterval)?.reportingInterval ?? "",
+    );
+    const overrides = own.flatMap((one) => one.overrides ?? []).map(overrideOf);
+    const intervalMs = interval.ok ? interval.value : INTERVAL_MS;
+    return [{ overrides, ...(collector && { export: { collector, intervalMs } }) }];
+  });
+  return { metrics };
+}
+
+function overrideOf({
+  match = {},
+  disabled,
+  tagOverrides = {},
+}: NonNullable<Entry["overrides"]>[number]): MetricsOverride {
+  const { metric = "ALL_METRICS", mode = "CLIENT_AND_SERVER" } = match;
+  return {
+    ...(metric === "ALL_METRICS" ? {} : { metric: ISTIO_METRICS[metric] }),
+    ...(mode === "CLIENT_AND_SERVER"
+      ? {}
+      : { reporter: mode === "CLIENT" ? "source" : "destination" }),
+    ...(disabled === undefined ? {} : { isDisabled: disabled }),
+    tags: Object.entries(tagOverrides).map(([name, { value = "" }]) => [
+      name,
+      literalOf(value) ?? "",
+    ]),
+  };
+}

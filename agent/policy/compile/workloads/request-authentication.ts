@@ -1,0 +1,87 @@
+// RequestAuthentications of a workload: those that hold for it or for some of its calls. Their rules count together.
+// https://istio.io/latest/docs/reference/config/security/request_authentication/
+import { parseDuration } from "../../../api/schema/duration.ts";
+import type {
+  JwtRuleSpec,
+  RequestAuthenticationSpec,
+} from "../../../api/security/request-authentication.ts";
+import { bareAudience, type KeySource, type TokenPlace, type TokenRule } from "../../jwt-rules.ts";
+import type { Rule } from "../inputs/sources.ts";
+import { type Governed, reachOf } from "./policy-targets.ts";
+
+/** In the order in which a token tries them: by issuer, as in Istio, then by name of the resource. */
+export const compileTokenRules = (
+  policies: readonly Rule<RequestAuthenticationSpec>[],
+  workload: Governed,
+  rootNamespace: string,
+): TokenRule[] =>
+  policies
+    .flatMap((policy) => {
+      const reach = reachOf(policy, workload, rootNamespace);
+      const { namespace, name, spec } = policy;
+      const rules = reach === undefined ? [] : (spec.jwtRules ?? []);
+      return rules.map((rule, i) => ({
+        ...compileRule(rule, `${namespace}/${name}`, `spec.jwtRules[${i}]`),
+        ...reach,
+      }));
+    })
+    .sort(byIssuer);
+
+function byIssuer({ issuer: a = "" }: TokenRule, { issuer: b = "" }: TokenRule): number {
+  return a < b ? -1 : a > b ? 1 : 0;
+}
+
+const ALWAYS_WORDS = ["permission", "scope"];
+
+function compileRule(rule: JwtRuleSpec, policy: string, path: string): TokenRule {
+  const { issuer, audiences, forwardOriginalToken, outputPayloadToHeader } = rule;
+  const claimHeaders = rule.outputClaimToHeaders?.map(({ header, claim }) => ({
+    header: header.toLowerCase(),
+    claim: claim.split("."),
+  }));
+  return {
+    policy,
+    path,
+    ...(issuer === undefined ? {} : { issuer }),
+    ...(audiences === undefined ? {} : { audiences: audiences.map(bareAudience) }),
+    keys: keySource(rule),
+    from: placesOf(rule),
+    ...(forwardOriginalToken === true ? { isForwarded: true } : {}),
+    ...(outputPayloadToHeader === undefined
+      ? {}
+      : { payloadHeader: outputPayloadToHeader.toLowerCase() }),
+    ...(claimHeaders === undefined ? {} : { claimHeaders }),
+    wordClaims: [...new Set([...ALWAYS_WORDS, ...(rule.spaceDelimitedClaims ?? [])])],
+  };
+}
+
+/** Istio's default. */
+const KEYS_TIMEOUT_MS = 5_000;
+
+function keySource({ issuer = "", jwks, jwksUri, jwks_uri, timeout }: JwtRuleSpec): KeySource {
+  if (jwks !== undefined) return { is: "inline", keySet: jwks };
+  const given = timeout === undefined ? undefined : parseDuration(timeout);
+  const timeoutMs = given?.ok ? given.value : KEYS_TIMEOUT_MS;
+  // OpenID Connect Discovery 1.0, 4.1.
+  const discovery = `${issuer.replace(/\/$/, "")}/.well-known/openid-configuration`;
+  return { is: "url", url: jwksUri ?? jwks_uri ?? discovery, timeoutMs };
+}
+
+/** Where its rules lead to for keys. */
+export const keyUrlsOf = ({ jwtRules = [] }: RequestAuthenticationSpec): readonly string[] =>
+  jwtRules.map(keySource).flatMap((source) => (source.is === "url" ? source.url : []));
+
+function placesOf({ fromHeaders, fromParams, fromCookies }: JwtRuleSpec): TokenPlace[] {
+  if ((fromHeaders ?? fromParams ?? fromCookies) === undefined)
+    return [
+      { is: "header", name: "authorization", prefix: "bearer " },
+      { is: "param", name: "access_token" },
+    ];
+  return [
+    ...(fromHeaders ?? []).map(({ name, prefix = "" }) => {
+      return { is: "header", name: name.toLowerCase(), prefix: prefix.toLowerCase() } as const;
+    }),
+    ...(fromParams ?? []).map((name) => ({ is: "param", name }) as const),
+    ...(fromCookies ?? []).map((name) => ({ is: "cookie", name }) as const),
+  ];
+}

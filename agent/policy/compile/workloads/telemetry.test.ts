@@ -1,0 +1,101 @@
+import { expect, test } from "bun:test";
+import { compileDocuments } from "../../../../test/support/mesh/document-mesh.ts";
+import {
+  providerDocuments,
+  sampling,
+  telemetryDocument,
+} from "../../../../test/support/telemetry/traced-mesh.ts";
+import { readResources } from "../../../api/read-yaml.ts";
+import { closedForm } from "../../fail-closed/closed-form.ts";
+import { Vocabulary } from "../../fail-closed/document-reader.ts";
+import { ANNOUNCED } from "../../fail-closed/enforced-fields.ts";
+
+const FOR_CLIENT = "selector: { matchLabels: { app: client } }";
+const tag = (name: string): string => `customTags: { ${name}: { literal: { value: x } } }`;
+const WITH_DEFAULT = `${providerDocuments()}  defaultProviders: { tracing: [otel] }\n`;
+
+function tracingOf(documents: string, provider = providerDocuments()) {
+  const { client, server, problems } = compileDocuments(provider + documents);
+  return {
+    host: client.host.telemetry?.tracing,
+    client: client.workloads[0]?.telemetry?.tracing,
+    server: server.workloads[0]?.telemetry?.tracing,
+    warnings: problems.map(({ document, reason }) => `${document} ${reason}`),
+  };
+}
+
+test("a workload's Telemetry overrides its namespace's, and that one the mesh's, field by field", () => {
+  const { host, client, server, warnings } = tracingOf(
+    sampling(5, `, ${tag("mesh")}`) +
+      telemetryDocument("default/all", `tracing: [{ ${tag("namespace")} }]`) +
+      telemetryDocument(
+        "default/one",
+        `${FOR_CLIENT}, tracing: [{ match: { mode: CLIENT }, randomSamplingPercentage: 0 }]`,
+      ) +
+      telemetryDocument("other/all", "tracing: [{ disableSpanReporting: true }]") +
+      telemetryDocument("istio-system/one", `${FOR_CLIENT}, tracing: [{ ${tag("root")} }]`),
+  );
+  expect(host?.client).toMatchObject({ percent: 5, tags: [{ name: "mesh" }] });
+  expect(server?.server).toMatchObject({ percent: 5, tags: [{ name: "namespace" }] });
+  expect(client?.client).toMatchObject({ percent: 0, tags: [{ name: "namespace" }] });
+  expect(client?.server?.percent).toBe(5);
+  expect(warnings).toEqual([]);
+});
+
+test("a provider alone traces nothing; as the default it traces 1 %, unless a Telemetry turns it off", () => {
+  expect(tracingOf("").client).toBeUndefined();
+  const { client, server } = tracingOf(
+    telemetryDocument("default/all", "tracing: [{ disableSpanReporting: true }]") +
+      telemetryDocument("default/one", `${FOR_CLIENT}, tracing: [{ disableSpanReporting: false }]`),
+    WITH_DEFAULT,
+  );
+  expect([client?.client?.percent, server]).toEqual([1, undefined]);
+});
+
+test("a second Telemetry of one level, an unknown provider and a missing service are reported", () => {
+  const second = telemetryDocument("istio-system/z", "tracing: [{ providers: [{ name: x }] }]");
+  const { client, warnings } = tracingOf(sampling(7) + second);
+  expect(client?.client?.percent).toBe(7);
+  expect(warnings).toEqual([
+    expect.stringMatching(/^Telemetry istio-system\/z "x" is in no `extensionProviders`/),
+    expect.stringMatching(/^Telemetry istio-system\/z is ignored .* istio-system\/mesh is older/),
+  ]);
+  expect(tracingOf(sampling(7), providerDocuments("", "gone.example"))).toMatchObject({
+    client: undefined,
+    warnings: [expect.stringContaining("gone.example, which is no service")],
+  });
+});
+
+test("an agent from before Telemetry gets no tracing, and no policy in its place", () => {
+  const old = new Vocabulary(ANNOUNCED.filter((word) => !word.includes("telemetry")));
+  const [, config, telemetry] = readResources(WITH_DEFAULT + sampling(1), "file").resources.map(
+    (one) => closedForm(one, old).document,
+  );
+  expect([config?.kind, config?.spec]).toEqual(["MeshConfig", { extensionProviders: [] }]);
+  expect(telemetry).toBeUndefined();
+});
+
+test.each(["defaultProviders: { tracing: [otel] }", "accessLogFile: /dev/stdout"])(
+  "such an agent keeps a guard that it knows, and denies nothing for `%s`",
+  (fields) => {
+    const old = new Vocabulary(ANNOUNCED.filter((word) => !word.includes("telemetry")));
+    const pathNormalization = { normalization: "MERGE_SLASHES" };
+    const text = `${providerDocuments()}  ${fields}\n  pathNormalization: ${JSON.stringify(pathNormalization)}\n`;
+    const [, config] = readResources(text, "file").resources;
+    const closed = (more: object) =>
+      config &&
+      closedForm({ ...config, spec: { ...(config.spec as object), ...more } }, old).document;
+    expect(closed({})?.spec).toEqual({ extensionProviders: [], pathNormalization });
+    for (const guard of [{ newGuard: true }, { pathNormalization: { normalization: "NEW" } }])
+      expect(closed(guard)?.kind).toBe("AuthorizationPolicy");
+  },
+);
+
+test("tags that would leak credentials or forge an identity are refused", () => {
+  const tags = "a: { header: { name: Cookie } }, ironmesh.peer_identity: { literal: { value: x } }";
+  const { problems } = readResources(sampling(1, `, customTags: { ${tags} }`), "file");
+  expect(problems.map(({ reason }) => reason)).toEqual([
+    expect.stringContaining("holds credentials"),
+    expect.stringContaining("is reserved"),
+  ]);
+});

@@ -1,0 +1,385 @@
+// The workloads of this host: who their processes are, which ports they serve, and who may call them.
+
+import type { WorkloadSpec } from "../../../api/ironmesh/workload.ts";
+import type { ServiceEntrySpec } from "../../../api/networking/service-entry.ts";
+import { saysUdp } from "../../../api/schema/port-protocol.ts";
+import { spiffeIdOf } from "../../../api/schema/spiffe.ts";
+import { readTaskPlaces } from "../../../base/task-mark.ts";
+import type { Authorization } from "../../authorization-rules.ts";
+import { asksServerName } from "../../authz/authorize.ts";
+import { asksUser } from "../../authz/clauses.ts";
+import { type HostBook, meshHost } from "../../match/hosts.ts";
+import { labelsHold } from "../../match/labels.ts";
+import {
+  areContainers,
+  type InboundPort,
+  type LocalWorkload,
+  type ProcessSelector,
+  type Protocol,
+} from "../../snapshot.ts";
+import type { PortDraft, SlotDraft } from "../inputs/allocators.ts";
+import { pathNormalizationOf } from "../inputs/mesh-config.ts";
+import { type PortProtocol, portProtocol } from "../inputs/port-protocol.ts";
+import type { ProblemList, Rule, Sources } from "../inputs/sources.ts";
+import type { Holding, PeerAuthentications } from "../services/peer-authentication.ts";
+import { compileAuthorization } from "./authorization.ts";
+import { compileConcurrencyLimit } from "./concurrency-limits.ts";
+import { type Authorities, withoutLoops } from "./ext-authz.ts";
+import { listenersServed, type ServicePorts } from "./policy-targets.ts";
+import { compileRateLimits } from "./rate-limits.ts";
+import { compileTokenRules } from "./request-authentication.ts";
+
+type Workload = Rule<WorkloadSpec>;
+
+interface WorkloadsDeps {
+  readonly host: { readonly name: string; readonly addresses: readonly string[] };
+  readonly sources: Sources;
+  readonly hosts: HostBook;
+  readonly peerAuthentications: PeerAuthentications;
+  readonly mesh: {
+    readonly rootNamespace: string;
+    readonly trustDomain: string;
+    readonly authorities: Authorities;
+  };
+  readonly ports: PortDraft;
+  readonly slots: SlotDraft;
+  readonly problems: ProblemList;
+}
+
+export const localWorkloads = (host: string, sources: Sources): readonly Workload[] =>
+  sources.Workload.filter(({ spec }) => spec.hosts.includes(host));
+
+/** The workload with the targets by which policies can name it. */
+export const governedOf = (workload: Workload, sources: Sources, hosts: HostBook) => ({
+  ...workload,
+  backs: backedBy(workload, sources.ServiceEntry, hosts),
+  serves: listenersServed(workload, sources),
+});
+
+export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
+  const compiled: LocalWorkload[] = [];
+  const seen = new Map<string, string>();
+  const local = localWorkloads(deps.host.name, deps.sources);
+  deps.ports.keepOnly(local.map(({ namespace, name }) => `${namespace}/${name}`));
+  for (const workload of local) {
+    const { name, namespace, labels, title, spec } = workload;
+    const selector = selectorOf(spec);
+    const processes = JSON.stringify(selector);
+    const other = seen.get(processes);
+    if (other !== undefined && !isEmpty(selector))
+      deps.problems.error(
+        title,
+        "spec.process",
+        `are the processes of ${other} too, on host ${deps.host.name}: give one of them a ${areContainers(selector) ? selector.is : "user"} of its own`,
+      );
+    seen.set(processes, title);
+    const outboundPort = deps.ports.take(`${namespace}/${name}`);
+    if (outboundPort === undefined) {
+      deps.problems.error(
+        title,
+        "spec.hosts",
+        `is one workload too many for ${deps.host.name}: a host holds 99`,
+      );
+      continue;
+    }
+    const ports = inboundPorts(workload, deps);
+    const governed = governedOf(workload, deps.sources, deps.hosts);
+    const policies = compileAuthorization(deps.sources.AuthorizationPolicy, governed, {
+      ...deps.mesh,
+      endsAlike: endAlike(deps.sources),
+    });
+    const { hosts, mesh } = deps;
+    const authorization = withoutLoops(policies, ports, { hosts, authorities: mesh.authorities });
+    tellNameless(`${namespace}/${name}`, ports, authorization, deps.problems);
+    const tokenRules = compileTokenRules(
+      deps.sources.RequestAuthentication,
+      governed,
+      deps.mesh.rootNamespace,
+    );
+    if (tokenRules.length === 0) tellUserless(`${namespace}/${name}`, authorization, deps.problems);
+    const undeclared = ports.filter(({ protocol }) => protocol === "auto");
+    if (undeclared.length > 0) tellUndeclared(title, undeclared, deps.problems);
+    compiled.push({
+      name,
+      namespace,
+      identity: spiffeIdOf({
+        trustDomain: deps.mesh.trustDomain,
+        namespace,
+        serviceAccount: spec.serviceAccount,
+      }),
+      serviceAccount: spec.serviceAccount,
+      labels,
+      selector,
+      ...taskOf(workload),
+      outboundPort,
+      ports,
+      authorization,
+      ...(tokenRules.length === 0 ? {} : { tokenRules }),
+      ...rateLimitsOf(workload, undeclared, deps),
+      ...concurrencyLimitOf(workload, deps),
+      ...probeOf(spec),
+    });
+  }
+  return compiled;
+}
+
+/** Several workloads may have no process: gateways, and tasks that have not started. */
+const isEmpty = (selector: ProcessSelector): boolean =>
+  selector.is === "agent" || (selector.is === "cgroups" && selector.cgroups.length === 0);
+
+function taskOf(workload: Workload): Pick<LocalWorkload, "task"> {
+  const task = readTaskPlaces(workload);
+  return task === undefined ? {} : { task };
+}
+
+const probeOf = ({ probe }: WorkloadSpec): Pick<LocalWorkload, "probe"> =>
+  probe === undefined ? {} : { probe };
+
+/** Whether a path means the same with a slash at its end. */
+const endAlike = ({ MeshConfig }: Sources): boolean => pathNormalizationOf(MeshConfig) === "strict";
+
+function rateLimitsOf(
+  workload: Workload,
+  undeclared: readonly InboundPort[],
+  { sources, mesh, slots, problems }: WorkloadsDeps,
+): Pick<LocalWorkload, "rateLimits"> {
+  const rateLimits = compileRateLimits(sources.RateLimit, workload, {
+    rootNamespace: mesh.rootNamespace,
+    endsAlike: endAlike(sources),
+    slots,
+    problems,
+    undeclared: portsIn(undeclared),
+  });
+  return rateLimits.length === 0 ? {} : { rateLimits };
+}
+
+function concurrencyLimitOf(
+  workload: Workload,
+  deps: WorkloadsDeps,
+): Pick<LocalWorkload, "concurrencyLimit"> {
+  const found = compileConcurrencyLimit(deps.sources.ConcurrencyLimit, workload, deps);
+  return found === undefined ? {} : { concurrencyLimit: found };
+}
+
+/** Empty: none. */
+const portsIn = (ports: readonly InboundPort[]): string =>
+  ports.length === 0
+    ? ""
+    : `${ports.length === 1 ? "port" : "ports"} ${ports.map(({ appPort }) => appPort).join(", ")}`;
+
+/** Nobody listens for a server name there, so a condition on it holds for none. */
+function tellNameless(
+  workload: string,
+  ports: readonly InboundPort[],
+  { deny, allow }: Authorization,
+  problems: ProblemList,
+): void {
+  const nameless = ports.filter(({ isTls, protocol }) => isTls !== true && protocol !== "udp");
+  for (const policy of [...deny, ...allow]) {
+    if (!asksServerName({ deny: [policy], allow: [] })) continue;
+    for (const { appPort } of nameless)
+      problems.warn(
+        `AuthorizationPolicy ${policy.policy}`,
+        "spec.rules",
+        `ask for connection.sni, and there is none at port ${appPort} of ${workload}: it is not of protocol TLS or HTTPS`,
+      );
+  }
+}
+
+/** Without one, no request has an end user: a policy that asks for one admits nobody, or denies everybody. */
+function tellUserless(
+  workload: string,
+  { deny, allow }: Authorization,
+  problems: ProblemList,
+): void {
+  for (const { policy, rules } of [...deny, ...allow])
+    if (rules.some(asksUser))
+      problems.warn(
+        `AuthorizationPolicy ${policy}`,
+        "spec.rules",
+        `ask for the end user, and no RequestAuthentication holds for ${workload}: no token is verified there`,
+      );
+}
+
+/** An agent vouches for callers only where it reads all that they say (docs/decisions/0042-who-an-app-believes.md). */
+function tellUndeclared(
+  title: string,
+  undeclared: readonly InboundPort[],
+  problems: ProblemList,
+): void {
+  problems.warn(
+    title,
+    "spec.services",
+    `declare no protocol for ${portsIn(undeclared)}, so the app is not told who calls (x-forwarded-client-cert): if it speaks HTTP, say \`protocol: HTTP\``,
+  );
+}
+
+export function selectorOf({
+  process: who,
+  numTrustedProxies: trustedProxies,
+  proxyProtocol,
+}: Pick<WorkloadSpec, "process" | "numTrustedProxies" | "proxyProtocol">): ProcessSelector {
+  if (who.agent === true)
+    return {
+      is: "agent",
+      ...(trustedProxies === undefined ? {} : { trustedProxies }),
+      ...(proxyProtocol === true ? { hasProxyHeader: true } : {}),
+    };
+  if (who.others === true) return { is: "others" };
+  if (who.user !== undefined) return { is: "user", user: who.user };
+  if (who.uid !== undefined) return { is: "uid", uid: who.uid };
+  if (who.gid !== undefined) return { is: "gid", gid: who.gid };
+  if (who.cgroups !== undefined) return { is: "cgroups", cgroups: who.cgroups };
+  if (who.container !== undefined) return { is: "container", container: who.container };
+  if (who.network !== undefined) return { is: "network", network: who.network };
+  return { is: "slice", slice: who.slice ?? "" };
+}
+
+interface Declared {
+  readonly host: string;
+  readonly port: number;
+  readonly targetPort: number;
+  readonly spoken: PortProtocol;
+}
+
+/** By the port the app listens on: several services may share one. */
+function inboundPorts(workload: Workload, deps: WorkloadsDeps): InboundPort[] {
+  const { namespace, labels, title, spec } = workload;
+  const byTarget = new Map<
+    string,
+    { appPort: number; spoken: PortProtocol; services: InboundPort["services"][number][] }
+  >();
+  for (const declared of [
+    ...ownPorts(workload),
+    ...entryPorts(workload, deps.sources.ServiceEntry),
+  ]) {
+    const service = deps.hosts.find(declared.host, namespace);
+    if (service === undefined) continue;
+    // TCP and UDP ports of one number are two.
+    const target = `${declared.targetPort}${declared.spoken.protocol === "udp" ? "/udp" : ""}`;
+    const known = byTarget.get(target);
+    if (known === undefined)
+      byTarget.set(target, {
+        appPort: declared.targetPort,
+        spoken: declared.spoken,
+        services: [{ service, port: declared.port }],
+      });
+    else {
+      const differ = agreeOn(known, declared.spoken);
+      if (differ !== undefined)
+        deps.problems.warn(
+          title,
+          "spec.services",
+          `speak both ${differ.holds} and ${differ.other} at port ${declared.targetPort}; ${differ.holds} holds`,
+        );
+      known.services.push({ service, port: declared.port });
+    }
+  }
+  const appAddress =
+    spec.address === "loopback" ? "127.0.0.1" : (deps.host.addresses[0] ?? "127.0.0.1");
+  return [...byTarget.values()].map(({ appPort, spoken, services }) => ({
+    appAddress,
+    appPort,
+    ...spoken,
+    ...(spec.numTrustedProxies === undefined ? {} : { trustedProxies: spec.numTrustedProxies }),
+    ...(mayBePublished(spec) ? { isPublished: true } : {}),
+    ...(isOpenWhileDown(spec, appPort, spoken.protocol) ? { isOpenWhileDown: true } : {}),
+    ...mtlsOf(deps.peerAuthentications.holding(namespace, labels, appPort)),
+    services,
+  }));
+}
+
+/** Container runtimes publish ports as root, and on loopback by a program of their own. A task in a cgroup may have a network of its own. */
+function mayBePublished(spec: WorkloadSpec): boolean {
+  const { process: who, address } = spec;
+  const isRoot = who.uid === 0 || who.user === "root";
+  const mayBe = areContainers(selectorOf(spec)) || isRoot || who.cgroups !== undefined;
+  return address !== "loopback" && mayBe;
+}
+
+/** Services that share the app's port must all say so. */
+function isOpenWhileDown({ services = [] }: WorkloadSpec, appPort: number, protocol: Protocol) {
+  const ports = services
+    .flatMap((service) => service.ports)
+    .filter((port) => (port.targetPort ?? port.port) === appPort && !saysUdp(port));
+  const isOpen = ports.every((one) => one.whileAgentIsDown === "OPEN");
+  return protocol !== "udp" && ports.length > 0 && isOpen;
+}
+
+/** What one service declares holds for the app, whichever service comes first; of two that are declared, the first. */
+function agreeOn(
+  known: { spoken: PortProtocol },
+  declared: PortProtocol,
+): { readonly holds: string; readonly other: string } | undefined {
+  const [first, second] = [wordOf(known.spoken), wordOf(declared)];
+  if (first === second) return undefined;
+  if (known.spoken.protocol !== "auto") return { holds: first, other: second };
+  known.spoken = declared;
+  return { holds: second, other: first };
+}
+
+const wordOf = ({ protocol, speaks, isTls, takesGrpcWeb }: PortProtocol): string => {
+  if (takesGrpcWeb === true) return "grpc-web";
+  return isTls === true ? "tls" : (speaks ?? protocol);
+};
+
+export const mtlsOf = (holding: Holding | undefined): Pick<InboundPort, "mtls" | "mtlsBy"> =>
+  holding === undefined ? { mtls: "permissive" } : { mtls: holding.mode, mtlsBy: holding.by };
+
+const ownPorts = ({ namespace, spec }: Workload): Declared[] =>
+  (spec.services ?? []).flatMap((service) =>
+    service.ports.map(({ port, targetPort = port, name, protocol }) => ({
+      host: meshHost(service.name, namespace),
+      port,
+      targetPort,
+      spoken: portProtocol(protocol, name, port),
+    })),
+  );
+
+/** A ServiceEntry may pick this workload by label, and so declare ports of it. */
+const entriesOf = (
+  { namespace, labels }: Workload,
+  entries: readonly Rule<ServiceEntrySpec>[],
+): readonly Rule<ServiceEntrySpec>[] =>
+  entries.filter(({ namespace: of, spec }) => {
+    const wanted = spec.workloadSelector?.labels;
+    return of === namespace && wanted !== undefined && labelsHold(wanted, labels);
+  });
+
+const entryPorts = (workload: Workload, entries: readonly Rule<ServiceEntrySpec>[]): Declared[] =>
+  entriesOf(workload, entries).flatMap(({ spec }) =>
+    spec.hosts.flatMap((host) =>
+      spec.ports.map(({ number, targetPort, name, protocol }) => ({
+        host,
+        port: number,
+        targetPort: ownPortFor(workload, { number, targetPort, name }),
+        spoken: portProtocol(protocol, name, number),
+      })),
+    ),
+  );
+
+/** What `targetRefs` can name. */
+const backedBy = (
+  workload: Workload,
+  entries: readonly Rule<ServiceEntrySpec>[],
+  hosts: HostBook,
+): readonly ServicePorts[] => [
+  ...(workload.spec.services ?? []).map(({ name, ports }) => ({
+    kind: "Service" as const,
+    name,
+    ports: ports.map(({ port, targetPort = port }) => targetPort),
+    hosts: [meshHost(name, workload.namespace)],
+  })),
+  ...entriesOf(workload, entries).map(({ name, spec }) => ({
+    kind: "ServiceEntry" as const,
+    name,
+    ports: spec.ports.map((port) => ownPortFor(workload, port)),
+    hosts: spec.hosts.map((host) => hosts.resolve(host, workload.namespace)),
+  })),
+];
+
+/** Where the workload listens for a port of a ServiceEntry that picks it. */
+const ownPortFor = (
+  { spec: { ports = {} } }: Workload,
+  port: Pick<ServiceEntrySpec["ports"][number], "name" | "number" | "targetPort">,
+): number => new Map(Object.entries(ports)).get(port.name) ?? port.targetPort ?? port.number;

@@ -1,0 +1,505 @@
+import { describe, expect, test } from "bun:test";
+import { parseResource } from "../../api/parse-resource.ts";
+import { isMapping, type Mapping } from "../../api/schema/metadata.ts";
+import type { ResourceDocument } from "../../api/session/session.ts";
+import { closedForm } from "./closed-form.ts";
+import { Vocabulary } from "./document-reader.ts";
+import { ENFORCED_BY_ALL, ENFORCED_SINCE } from "./enforced-fields.ts";
+
+const at = (
+  kind: string,
+  spec: unknown,
+  apiVersion = "security.istio.io/v1",
+): ResourceDocument => ({
+  apiVersion,
+  kind,
+  metadata: { name: "x", namespace: "default" },
+  spec,
+});
+const policy = (spec: unknown) => closedForm(at("AuthorizationPolicy", spec));
+const specOf = (closed: ReturnType<typeof closedForm>): Mapping => {
+  const spec = closed.document?.spec;
+  return isMapping(spec) ? spec : {};
+};
+const EVERYBODY = [{}];
+const A = { principals: ["lab/ns/default/sa/a"] };
+
+describe("a DENY rule loses what is unknown, and so matches more", () => {
+  const deny = (...rules: unknown[]) => policy({ action: "DENY", rules });
+  const from = (...sources: unknown[]) => ({ from: sources.map((source) => ({ source })) });
+  const cases: [what: string, rule: unknown, closed: unknown, unknown: string][] = [
+    [
+      "an unknown clause beside a known one",
+      from({ ...A, futurePrincipals: ["*"] }),
+      from(A),
+      "spec.rules[0].from[0].source.futurePrincipals",
+    ],
+    [
+      "an unknown clause alone: it may be anybody",
+      { ...from({ futurePrincipals: ["*"] }), to: [{ operation: { methods: ["GET"] } }] },
+      { to: [{ operation: { methods: ["GET"] } }] },
+      "spec.rules[0].from[0].source.futurePrincipals",
+    ],
+    [
+      "one of several sources: it may be anybody, whoever the others are",
+      from(A, { moods: ["good"] }),
+      {},
+      "spec.rules[0].from[1].source.moods",
+    ],
+    [
+      "an unknown exception: there is none",
+      from({ ...A, notFuturePrincipals: ["*"] }),
+      from(A),
+      "spec.rules[0].from[0].source.notFuturePrincipals",
+    ],
+    [
+      "an exception in a form that is unknown",
+      { to: [{ operation: { methods: ["GET"], notPaths: ["/ok", "/public/{id}"] } }] },
+      { to: [{ operation: { methods: ["GET"] } }] },
+      "spec.rules[0].to[0].operation.notPaths",
+    ],
+    [
+      "one of several values in a form that is unknown: without it alone, the rule would match less",
+      { to: [{ operation: { paths: ["/a", "/{id=*}/b"] } }] },
+      {},
+      "spec.rules[0].to[0].operation.paths",
+    ],
+    [
+      "a range of ports, which is no port",
+      { to: [{ operation: { ports: ["8000-9000"] } }] },
+      {},
+      "spec.rules[0].to[0].operation.ports",
+    ],
+    [
+      "addresses that are no block",
+      from({ ipBlocks: ["10.0.0.0/8", "country:xx"] }),
+      {},
+      "spec.rules[0].from[0].source.ipBlocks",
+    ],
+    [
+      "a text where a list belongs",
+      from({ principals: "lab/ns/default/sa/a" }),
+      {},
+      "spec.rules[0].from[0].source.principals",
+    ],
+    [
+      "an unknown key of a condition, which is no header",
+      { ...from(A), when: [{ key: "request.future[group]", values: ["admin"] }] },
+      from(A),
+      "spec.rules[0].when[0].key",
+    ],
+    [
+      "a condition in a form that its key has not",
+      { when: [{ key: "source.ip", notValues: ["country:xx"] }] },
+      {},
+      "spec.rules[0].when[0]",
+    ],
+    [
+      "an unknown field of a condition takes the condition with it",
+      { when: [{ key: "source.ip", values: ["10.0.0.1"], via: "proxy" }] },
+      {},
+      "spec.rules[0].when[0].via",
+    ],
+    [
+      "an unknown part of a rule",
+      { ...from(A), during: ["night"] },
+      from(A),
+      "spec.rules[0].during",
+    ],
+    ["a rule that is none", "everybody", {}, "spec.rules[0]"],
+  ];
+  for (const [what, rule, closed, unknown] of cases)
+    test(what, () => {
+      const known = from({ namespaces: ["known"] });
+      const found = deny(rule, known);
+      expect(specOf(found)).toEqual({ action: "DENY", rules: [closed, known] });
+      expect(found.unknown).toEqual([unknown]);
+      // The same rule of an ALLOW policy is left out, and the policy goes on to refuse whom it does not name.
+      const allowed = policy({ rules: [rule, known] });
+      expect(specOf(allowed)).toEqual({ rules: [known] });
+      expect(specOf(policy({ action: "ALLOW", rules: [rule] }))).toEqual({ rules: [] });
+    });
+});
+
+test("an unknown action denies what its rules match, at whoever is meant", () => {
+  const rules = [{ from: [{ source: A }] }];
+  const selector = { matchLabels: { app: "a" } };
+  for (const action of ["PONDER", "", 7, null])
+    expect(specOf(policy({ action, selector, rules }))).toEqual({
+      selector,
+      action: "DENY",
+      rules,
+    });
+  const custom = { action: "CUSTOM", provider: { name: "opa", mood: "good" }, rules };
+  expect(specOf(policy(custom))).toEqual({ action: "DENY", rules });
+});
+
+test("a path template is closed for an agent that would read it as text", () => {
+  const old = new Vocabulary(ENFORCED_BY_ALL);
+  const spec = { action: "DENY", rules: [{ to: [{ operation: { paths: ["/a", "/b/{*}"] } }] }] };
+  expect(policy(spec).unknown).toEqual([]);
+  expect(specOf(closedForm(at("AuthorizationPolicy", spec), old))).toEqual({
+    action: "DENY",
+    rules: EVERYBODY,
+  });
+});
+
+test("what decides nothing is not sent to an agent that would enforce it", () => {
+  const old = new Vocabulary(ENFORCED_BY_ALL);
+  const spec = { rules: [{ from: [{ source: A }] }] };
+  const audit = at("AuthorizationPolicy", { ...spec, action: "AUDIT" });
+  const dryRun = at("AuthorizationPolicy", spec);
+  const annotated = {
+    ...dryRun,
+    metadata: { ...dryRun.metadata, annotations: { "istio.io/dry-run": "true" } },
+  };
+  for (const document of [audit, annotated]) {
+    expect(closedForm(document)).toEqual({ document, unknown: [] });
+    expect(closedForm(document, old)).toEqual({ document: undefined, unknown: ["spec.action"] });
+  }
+  const unsure = { action: "AUDIT", rules: [{ from: [{ source: { ...A, mood: ["good"] } }] }] };
+  expect(specOf(policy(unsure))).toEqual({ action: "AUDIT", rules: [{ from: [{ source: A }] }] });
+});
+
+test("a policy whose target is unknown closes for all whom it may mean, and admits nobody to them", () => {
+  const rules = [{ from: [{ source: A }] }];
+  for (const target of [
+    { targetRef: { kind: "Service", name: "a" } },
+    {
+      targetRefs: [
+        { kind: "Service", name: "a" },
+        { kind: "Namespace", name: "b" },
+      ],
+    },
+    { targetRefs: [] },
+    { selector: { matchExpressions: [] } },
+    { selector: "a" },
+    { selector: { matchLabels: { app: "a*" } } },
+  ]) {
+    expect(specOf(policy({ ...target, rules }))["rules"]).toEqual([]);
+    expect(specOf(policy({ ...target, rules }))["selector"] ?? {}).toEqual({});
+    expect(specOf(policy({ ...target, action: "DENY", rules }))["rules"]).toEqual(rules);
+  }
+  const narrower = { selector: { matchLabels: { app: "a" }, matchExpressions: [] }, rules };
+  expect(specOf(policy(narrower))).toEqual({ selector: { matchLabels: { app: "a" } }, rules: [] });
+});
+
+test("what is closed for a Gateway guards its clients, whatever else a target says", () => {
+  const gateway = { kind: "Gateway", group: "gateway.networking.k8s.io", name: "edge" };
+  const closed = (targetRefs: unknown, more: Mapping = {}): unknown => {
+    const jwtRules = [{ issuer: "a", mood: "good" }];
+    const tokens = closedForm(at("RequestAuthentication", { targetRefs, jwtRules }));
+    expect(specOf(tokens)).toMatchObject({ action: "DENY", rules: EVERYBODY });
+    const found = specOf(policy({ targetRefs, rules: [{}], ...more }))["targetRefs"];
+    expect(specOf(tokens)["targetRefs"]).toEqual(found);
+    return found;
+  };
+  expect(closed([gateway], { mood: "good" })).toEqual([gateway]);
+  expect(closed([{ ...gateway, sectionName: "https" }])).toEqual([gateway]);
+  expect(closed([gateway, { kind: "ListenerSet", name: "a" }])).toEqual([gateway, {}]);
+  for (const nothing of [[], "edge", [7], [{ name: "edge" }], [{ kind: "Gateway" }]])
+    expect(closed(nothing)).toEqual([{}]);
+  const old = new Vocabulary(ENFORCED_BY_ALL);
+  const spec = { targetRefs: [gateway], rules: [] };
+  expect(specOf(closedForm(at("AuthorizationPolicy", spec), old))).toEqual({ rules: [] });
+});
+
+test("a DENY policy whose rules cannot be found refuses everybody", () => {
+  for (const spec of [
+    null,
+    "x",
+    { action: "DENY", rulesFrom: "elsewhere" },
+    { action: "DENY", rules: "all" },
+  ])
+    expect(specOf(policy(spec))).toEqual({ action: "DENY", rules: EVERYBODY });
+});
+
+test("there is no bound on rules beyond which one is not looked at", () => {
+  const rules = Array.from({ length: 10_000 }, (_, i) => ({
+    from: [{ source: { namespaces: [`n${i}`] } }],
+  }));
+  const large = at("AuthorizationPolicy", { action: "DENY", rules });
+  expect(closedForm(large)).toEqual({ document: large, unknown: [] });
+});
+
+test("an unknown mode of PeerAuthentication is STRICT", () => {
+  const selector = { matchLabels: { app: "a" } };
+  const closed = closedForm(
+    at("PeerAuthentication", {
+      selector,
+      mtls: { mode: "PERMISSIVE" },
+      portLevelMtls: { 80: { mode: "SOMETIMES" }, 81: { mode: "DISABLE", except: ["a"] } },
+    }),
+  );
+  const strict = { mode: "STRICT" };
+  expect(specOf(closed)).toEqual({
+    selector,
+    mtls: { mode: "PERMISSIVE" },
+    portLevelMtls: { 80: strict, 81: strict },
+  });
+  expect(closed.unknown).toEqual([
+    'spec.portLevelMtls["80"].mode',
+    'spec.portLevelMtls["81"].except',
+  ]);
+});
+
+test("a PeerAuthentication whose target or ports are unknown refuses callers without an identity wherever it may hold", () => {
+  const rules = [{ from: [{ source: { notPrincipals: ["*"] } }] }];
+  for (const spec of [
+    { mtls: { mode: "PERMISSIVE" }, targetRefs: [] },
+    { portLevelMtls: { "8000-9000": { mode: "STRICT" } } },
+    7,
+  ]) {
+    const { document } = closedForm(at("PeerAuthentication", spec));
+    expect([document?.kind, document?.spec]).toEqual([
+      "AuthorizationPolicy",
+      { action: "DENY", rules },
+    ]);
+  }
+});
+
+test("a RateLimit counts more and lets less pass", () => {
+  const close = (limit: unknown) =>
+    specOf(closedForm(at("RateLimit", { limits: [limit] }, "ironmesh.dev/v1")))["limits"];
+  const limit = { name: "a", requests: 100, per: "1m" };
+  const GET = { methods: ["GET"] };
+  expect(close({ ...limit, to: [{ operation: { ...GET, tenants: ["x"] } }] })).toEqual([
+    { ...limit, to: [{ operation: GET }] },
+  ]);
+  expect(close({ ...limit, by: { identity: true, claim: "sub" } })).toEqual([
+    { ...limit, by: { identity: true } },
+  ]);
+  expect(close({ ...limit, by: { claim: "sub" } })).toEqual([limit]);
+  const least = { name: "a", requests: 1, per: "24h", burst: 1 };
+  for (const odd of [{ ...limit, unit: "DAY" }, { ...limit, requests: "5%" }, { name: "a" }])
+    expect(close(odd)).toEqual([least]);
+});
+
+test("a kind that is unknown refuses everybody whom it may guard, unless its group guards nobody", () => {
+  const selector = { matchLabels: { app: "a" } };
+  for (const group of ["security.istio.io", "ironmesh.dev", "extensions.istio.io"]) {
+    const { document, unknown } = closedForm(at("Gadget", { selector, more: 1 }, `${group}/v9`));
+    expect(document).toEqual({
+      ...at("AuthorizationPolicy", { selector, action: "DENY", rules: EVERYBODY }),
+      metadata: {
+        name: "gadget.x",
+        namespace: "default",
+        annotations: { "ironmesh.dev/closed-for": "kind" },
+      },
+    });
+    expect(unknown).toEqual(["kind"]);
+  }
+  expect(closedForm(at("EnvoyFilter", {}, "networking.istio.io/v1")).document).toBeUndefined();
+});
+
+test("a version of a known kind that is unknown is read by the names that are known, and closed", () => {
+  const rules = [{ from: [{ source: A }] }];
+  const closed = closedForm(at("AuthorizationPolicy", { rules }, "security.istio.io/v2"));
+  expect([closed.unknown, specOf(closed)]).toEqual([["apiVersion"], { rules: [] }]);
+});
+
+test("a MeshConfig that is known in part closes the way out, or everything if it may guard more", () => {
+  const closed = (spec: unknown, apiVersion = "ironmesh.dev/v1") =>
+    closedForm(at("MeshConfig", spec, apiVersion));
+  const way = { outboundTrafficPolicy: { mode: "ALLOW_ANY" } };
+  expect(closed(way).unknown).toEqual([]);
+  const stricter = closed({ outboundTrafficPolicy: { mode: "ASK" } });
+  expect(specOf(stricter)).toEqual({ outboundTrafficPolicy: { mode: "REGISTRY_ONLY" } });
+  expect(stricter.unknown).toEqual(["spec.outboundTrafficPolicy.mode"]);
+  const guarding = closed({ ...way, pathsAreReadAs: "NEW" });
+  expect(guarding.document?.kind).toBe("AuthorizationPolicy");
+  expect(specOf(guarding)).toEqual({ action: "DENY", rules: EVERYBODY });
+});
+
+test("an agent that does not know MeshConfig leaves one out that guards no workload", () => {
+  const first = new Vocabulary(ENFORCED_BY_ALL);
+  const way = { outboundTrafficPolicy: { mode: "REGISTRY_ONLY" } };
+  const closed = (spec: unknown) => closedForm(at("MeshConfig", spec, "ironmesh.dev/v1"), first);
+  expect(closed(way)).toEqual({ document: undefined, unknown: ["kind"] });
+  expect(specOf(closed({ ...way, more: 1 }))).toEqual({ action: "DENY", rules: EVERYBODY });
+});
+
+test("processes that cannot be told apart get no identity", () => {
+  const close = (process: unknown, name = "x") => {
+    const document = at(
+      "Workload",
+      { hosts: ["vm1"], serviceAccount: "a", process },
+      "ironmesh.dev/v1",
+    );
+    return specOf(closedForm({ ...document, metadata: { name, namespace: "default" } }))["process"];
+  };
+  const nobody = close({ mesosTask: "a" });
+  expect(nobody).toEqual({ user: expect.stringMatching(/^ironmesh-none\.[a-z0-9.]{1,18}$/) });
+  expect(close({ user: "a", cgroup: "b" })).toEqual(nobody);
+  expect(close({ mesosTask: "a" }, "y")).not.toEqual(nobody);
+  const spec = { hosts: ["vm1"], serviceAccount: "a", process: { user: "a" } };
+  const more = closedForm(at("Workload", { ...spec, color: "red" }, "ironmesh.dev/v1"));
+  expect([specOf(more), more.unknown]).toEqual([spec, ["spec.color"]]);
+});
+
+test("an agent that finds no service without an address is sent no such entry, and so treats it as unknown", () => {
+  const first = new Vocabulary(ENFORCED_BY_ALL);
+  const entry = (spec: Mapping) => {
+    const ports = [{ number: 80, name: "http" }];
+    const document = { hosts: ["a.example"], ports, ...spec };
+    return closedForm(at("ServiceEntry", document, "networking.istio.io/v1"), first);
+  };
+  const tls = [{ number: 443, name: "tls" }];
+  expect(entry({})).toEqual({ document: undefined, unknown: ["spec.ports"] });
+  expect(entry({ addresses: ["10.0.0.0/8"], resolution: "STATIC" })).toEqual({
+    document: undefined,
+    unknown: ["spec.addresses"],
+  });
+  for (const known of [{ ports: tls }, { resolution: "DNS" }, { hosts: ["*.example"], ports: tls }])
+    expect(entry(known).unknown).toEqual([]);
+});
+
+test("nobody is dialled in plaintext by a DestinationRule that is known in part", () => {
+  const close = (spec: Mapping) =>
+    specOf(closedForm(at("DestinationRule", { host: "a", ...spec }, "networking.istio.io/v1")));
+  const plain = { tls: { mode: "DISABLE" } };
+  const mutual = { tls: { mode: "ISTIO_MUTUAL" } };
+  for (const spec of [
+    { trafficPolicy: plain, callers: { app: "a" } },
+    { trafficPolicy: { tls: { mode: "QUIC" } } },
+    { trafficPolicy: { tls: { mode: "SIMPLE", maxProtocolVersion: "TLSV1_3" } } },
+    { trafficPolicy: { ...plain, portLevelSettings: [{ port: { name: "web" }, ...mutual }] } },
+  ])
+    expect(close(spec)["trafficPolicy"]).toEqual(mutual);
+  const first = new Vocabulary(ENFORCED_BY_ALL);
+  const simple = { host: "a", trafficPolicy: { tls: { mode: "SIMPLE", sni: "a.example" } } };
+  const sent = closedForm(at("DestinationRule", simple, "networking.istio.io/v1"), first);
+  expect(specOf(sent)["trafficPolicy"]).toEqual(mutual);
+  const subsets = [{ name: "v1", labels: { version: "v1" }, trafficPolicy: plain, zone: "b" }];
+  expect(close({ subsets })["subsets"]).toEqual([
+    { name: "v1", labels: { version: "v1" }, trafficPolicy: mutual },
+  ]);
+});
+
+test("a match with an unknown clause takes no request for its route, and more for an answer", () => {
+  const close = (spec: Mapping) =>
+    specOf(closedForm(at("VirtualService", { hosts: ["a"], ...spec }, "networking.istio.io/v1")));
+  const match = [{ uri: { prefix: "/a" }, cookies: { a: "b" } }, { uri: { suffix: "x" } }];
+  const route = [{ destination: { host: "a" } }];
+  expect(close({ http: [{ match, route }, { route }] })["http"]).toEqual([
+    { match: [{ uri: { prefix: "/a" }, method: { exact: "" } }, { method: { exact: "" } }], route },
+    { route },
+  ]);
+  const directResponse = { status: 403 };
+  expect(close({ http: [{ match, directResponse }] })["http"]).toEqual([
+    { match: [{ uri: { prefix: "/a" } }, {}], directResponse },
+  ]);
+  expect(close({ tls: [{ match: [{ alpn: ["h2"], sniHosts: ["a"] }], route }] })["tls"]).toEqual([
+    { match: [{ sniHosts: [] }], route },
+  ]);
+});
+
+test("closed forms are documents that every agent's schema accepts", () => {
+  const rules = [{ from: [{ source: { ...A, x: 1 } }], to: [{ operation: { x: 1 } }], when: [{}] }];
+  for (const document of [
+    at("AuthorizationPolicy", { action: "DENY", rules }),
+    at("AuthorizationPolicy", { rules }),
+    at("PeerAuthentication", { targetRef: 1 }),
+    at("RateLimit", { limits: [{ x: 1 }] }, "ironmesh.dev/v1"),
+    at("Gadget", {}, "ironmesh.dev/v1"),
+  ])
+    expect(parseResource(closedForm(document).document)).toMatchObject({ ok: true });
+});
+
+test("a route by claims takes no request at an agent that does not know them", () => {
+  const all = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE];
+  const claims = { "@request.auth.claims.group": { exact: "beta" } };
+  const document = {
+    apiVersion: "networking.istio.io/v1",
+    kind: "VirtualService",
+    metadata: { name: "a", namespace: "default" },
+    spec: { hosts: ["a"], http: [{ match: [{ headers: claims }], route: [] }] },
+  };
+  expect(closedForm(document, new Vocabulary(all)).unknown).toEqual([]);
+  const older = new Vocabulary(all.filter((word) => !word.endsWith(".@claims")));
+  const closed = closedForm(document, older);
+  expect(closed.unknown).toEqual(["spec.http[0].match[0].headers"]);
+  expect(closed.document?.spec).toMatchObject({
+    http: [{ match: [{ method: { exact: "" } }] }],
+  });
+});
+
+test("a field of a route is left out where an agent would overlook a part of it", () => {
+  const all = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE];
+  const older = new Vocabulary(
+    all.filter((word) => !/(@(parts|presence|claims)|statPrefix)$/.test(word)),
+  );
+  const route = [{ destination: { host: "a" } }];
+  const closed = (...http: object[]) => {
+    const document = at("VirtualService", { hosts: ["a"], http }, "networking.istio.io/v1");
+    expect(closedForm(document, new Vocabulary(all)).unknown).toEqual([]);
+    const { unknown } = closedForm(document, older);
+    return [unknown, specOf(closedForm(document, older))["http"]];
+  };
+  const retries = { attempts: 1, retryIgnorePreviousHosts: false };
+  const fault = { delay: { fixedDelay: "1s", percent: 1 } };
+  expect(closed({ route, retries, fault, timeout: "1s" })).toEqual([
+    ["spec.http[0].retries", "spec.http[0].fault"],
+    [{ route, timeout: "1s" }],
+  ]);
+  const headers = { response: { set: { a: "%RESPONSE_CODE%" } } };
+  expect(closed({ route, headers })).toEqual([["spec.http[0].headers"], [{ route }]]);
+  const redirect = { prefixRewrite: "/b" };
+  const directResponse = { status: 200, body: { bytes: "AA==" } };
+  const grpc = { abort: { grpcStatus: "OK" } };
+  expect(closed({ redirect }, { directResponse }, { route, fault: grpc })[1]).toEqual([
+    {},
+    {},
+    { route },
+  ]);
+  const isThere = { a: { regex: "*" } };
+  const [unknown, [first, second] = []] = closed(
+    { match: [{ queryParams: isThere }], route },
+    { match: [{ withoutHeaders: isThere }], route },
+  ) as [string[], Mapping[]];
+  expect(unknown).toEqual([
+    "spec.http[0].match[0].queryParams",
+    "spec.http[1].match[0].withoutHeaders",
+  ]);
+  const counted = { match: [{ statPrefix: "a" }], route };
+  expect(closed(counted)).toEqual([["spec.http[0].match[0].statPrefix"], [{ match: [{}], route }]]);
+  for (const one of [first, second])
+    expect(one).toMatchObject({ match: [{ method: { exact: "" } }] });
+});
+
+test("a VirtualService that an agent would take for everybody's is left out", () => {
+  const all = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE];
+  const closed = (spec: object, lacking: string) => {
+    const http = [{ route: [{ destination: { host: "a" } }] }];
+    const document = at("VirtualService", { ...spec, http }, "networking.istio.io/v1");
+    expect(closedForm(document, new Vocabulary(all)).unknown).toEqual([]);
+    return closedForm(document, new Vocabulary(all.filter((word) => !word.endsWith(lacking))));
+  };
+  const own = closed({ hosts: ["a"], exportTo: ["."] }, "VirtualService.exportTo.@namespaces");
+  expect(own).toEqual({ document: undefined, unknown: ["spec.exportTo"] });
+  const part = closed({}, "VirtualService.http.delegate");
+  expect(part).toEqual({ document: undefined, unknown: ["spec.hosts"] });
+});
+
+test("a RequestAuthentication with an unknown part refuses everybody at the workloads that it may mean", () => {
+  const selector = { matchLabels: { app: "orders" } };
+  const of = (jwtRule: object) =>
+    closedForm({
+      apiVersion: "security.istio.io/v1",
+      kind: "RequestAuthentication",
+      metadata: { name: "users", namespace: "default" },
+      spec: { selector, jwtRules: [{ issuer: "https://a.example", ...jwtRule }] },
+    });
+  expect(of({ fromHeaders: [{ name: "x-jwt" }] }).unknown).toEqual([]);
+  for (const [rule, path] of [
+    [{ presence: "REQUIRED" }, "spec.jwtRules[0].presence"],
+    [{ fromHeaders: [{ name: "a", encoding: "x" }] }, "spec.jwtRules[0].fromHeaders[0].encoding"],
+  ] as const) {
+    const { document, unknown } = of(rule);
+    expect([document?.kind, document?.spec, unknown]).toEqual([
+      "AuthorizationPolicy",
+      { selector, action: "DENY", rules: [{}] },
+      [path],
+    ]);
+  }
+});

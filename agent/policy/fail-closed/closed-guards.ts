@@ -1,0 +1,170 @@
+// Closed forms of what else guards a workload: PeerAuthentication, RateLimit and the processes of a Workload.
+import { isMapping, type Mapping } from "../../api/schema/metadata.ts";
+import { isPortText } from "../../api/schema/policy-values.ts";
+import { readAlternatives, readSelector } from "./closed-authorization.ts";
+import type { DocumentReader, Place } from "./document-reader.ts";
+import { REPORTING_FIELDS } from "./enforced-fields.ts";
+
+/** An unknown mode is STRICT. `isUnsure`: whom or which ports it is for cannot be read, and the order among PeerAuthentications hangs
+ *  on that; then only a DENY policy for callers without an identity says the same to all that may be meant. */
+export function closedPeerAuthentication(
+  spec: unknown,
+  reader: DocumentReader,
+  place: Place,
+): { readonly spec: Mapping; readonly isUnsure: boolean } {
+  const { selector, mtls, portLevelMtls } = reader.read(spec, place);
+  const chosen = readSelector({ selector }, reader, place);
+  const ports = portLevelMtls === undefined ? {} : readPorts(portLevelMtls, reader, place);
+  const isUnsure = reader.count > 0;
+  const rules = [{ from: [{ source: { notPrincipals: ["*"] } }] }];
+  if (isUnsure) return { spec: { ...chosen, action: "DENY", rules }, isUnsure };
+  const at = place.in("portLevelMtls");
+  const modes = Object.entries(ports).map(([port, one]) => [
+    port,
+    readMode(one, reader, at.item(port)),
+  ]);
+  return {
+    spec: {
+      ...chosen,
+      ...(mtls === undefined ? {} : { mtls: readMode(mtls, reader, place.in("mtls")) }),
+      ...(portLevelMtls === undefined ? {} : { portLevelMtls: Object.fromEntries(modes) }),
+    },
+    isUnsure,
+  };
+}
+
+function readPorts(ports: unknown, reader: DocumentReader, place: Place): Mapping {
+  const at = place.in("portLevelMtls");
+  if (!isMapping(ports)) reader.note(at);
+  else for (const port of Object.keys(ports)) if (!isPortText(port)) reader.note(at.item(port));
+  return isMapping(ports) ? ports : {};
+}
+
+function readMode(mtls: unknown, reader: DocumentReader, place: Place): Mapping {
+  const before = reader.count;
+  const read = reader.read(mtls, place);
+  return reader.count === before ? read : { mode: "STRICT" };
+}
+
+/** The least that a limit can let pass. */
+const CLOSED_LIMIT = { requests: 1, per: "24h", burst: 1 };
+
+/** A limit counts more requests without the unknown parts of `to`, and in fewer buckets without those of `by`. One whose numbers are
+ *  not all known lets one request a day pass. */
+export function closedRateLimit(spec: unknown, reader: DocumentReader, place: Place): Mapping {
+  const known = reader.read(spec, place);
+  const at = place.in("limits");
+  const limits = reader.filledList(known["limits"], at);
+  return {
+    ...readSelector(known, reader, place),
+    limits: (limits.length === 0 ? [{}] : limits).map((limit, i) =>
+      readLimit(limit, reader, at.item(i)),
+    ),
+  };
+}
+
+function readLimit(limit: unknown, reader: DocumentReader, place: Place): Mapping {
+  const before = reader.count;
+  const { name, to, by, requests, per, burst } = reader.read(limit, place);
+  if (requests === undefined && reader.count === before) reader.note(place.in("requests"));
+  const areNumbersKnown = reader.count === before;
+  const operations = readAlternatives(to, "operation", reader, place.in("to"));
+  const apart = by === undefined ? {} : reader.read(by, place.in("by"));
+  const numbers = {
+    requests,
+    ...(per === undefined ? {} : { per }),
+    ...(burst === undefined ? {} : { burst }),
+  };
+  return {
+    name: name ?? "unknown",
+    ...(operations === undefined ? {} : { to: operations }),
+    ...(Object.keys(apart).length === 0 ? {} : { by: apart }),
+    ...(areNumbersKnown ? numbers : CLOSED_LIMIT),
+  };
+}
+
+/** Processes that cannot be told from others get no identity: the workload then names a user that no host has. Its ports stay guarded.
+ *  Other unknown fields are left out: they do not say who the workload is. */
+export function closedWorkload(
+  spec: unknown,
+  reader: DocumentReader,
+  place: Place,
+  name: string,
+): unknown {
+  const { hosts = [], serviceAccount = "unknown", ...known } = reader.read(spec, place);
+  const before = reader.count;
+  const read = reader.read(known["process"], place.in("process"));
+  if (reader.count === before && Object.keys(read).length !== 1) reader.note(place.in("process"));
+  const process = reader.count === before ? read : { user: nobodyFor(name) };
+  return { ...known, hosts, serviceAccount, process };
+}
+
+/** Each workload its own: two of the same processes would contradict each other. FNV-1a, 32 bits twice. */
+function nobodyFor(name: string): string {
+  const hash = (seed: number): string => {
+    let sum = seed;
+    for (let i = 0; i < name.length; i++) sum = Math.imul(sum ^ name.charCodeAt(i), 16_777_619);
+    return (sum >>> 0).toString(36);
+  };
+  return `ironmesh-none.${hash(2_166_136_261)}.${hash(84_696_351)}`;
+}
+
+/** It divides what there is, and keeps nobody out: one that is not known whole is left out. */
+export function closedConcurrencyLimit(
+  spec: unknown,
+  reader: DocumentReader,
+  place: Place,
+): boolean {
+  const before = reader.count;
+  const known = reader.read(spec, place);
+  readSelector(known, reader, place);
+  if (known["queue"] !== undefined) reader.read(known["queue"], place.in("queue"));
+  const at = place.in("weights");
+  if (known["weights"] !== undefined)
+    reader.filledList(known["weights"], at).forEach((weight, i) => {
+      reader.read(weight, at.item(i));
+    });
+  return reader.count === before;
+}
+
+/** Fields of a MeshConfig that guard no workload: an agent that does not know them can leave them out. */
+const OPEN_MESH_FIELDS = ["outboundTrafficPolicy", "extensionProviders", ...REPORTING_FIELDS];
+export const guardsNobody = (spec: unknown): boolean =>
+  isMapping(spec) && Object.keys(spec).every((name) => OPEN_MESH_FIELDS.includes(name));
+
+/** An unknown mode of the way out is the stricter one. Undefined: it may guard any workload in a way that is unknown. */
+export function closedMeshConfig(
+  spec: unknown,
+  reader: DocumentReader,
+  place: Place,
+): Mapping | undefined {
+  const known = reader.read(spec, place);
+  const paths = known["pathNormalization"];
+  if (paths !== undefined) reader.read(paths, place.in("pathNormalization"));
+  const leftOut = REPORTING_FIELDS.filter((name) => isMapping(spec) && spec[name] !== known[name]);
+  if (reader.count > leftOut.length && !guardsNobody(spec)) return undefined;
+  const { outboundTrafficPolicy: way, extensionProviders: providers } = known;
+  return {
+    ...known,
+    ...(way === undefined ? {} : { outboundTrafficPolicy: readWayOut(way, reader, place) }),
+    ...(providers === undefined
+      ? {}
+      : { extensionProviders: readProviders(providers, reader, place) }),
+  };
+}
+
+function readWayOut(way: unknown, reader: DocumentReader, place: Place): unknown {
+  const before = reader.count;
+  reader.read(way, place.in("outboundTrafficPolicy"));
+  return reader.count === before ? way : { mode: "REGISTRY_ONLY" };
+}
+
+/** Policies that ask one that is left out refuse what they match. */
+function readProviders(providers: unknown, reader: DocumentReader, place: Place): unknown {
+  const at = place.in("extensionProviders");
+  return reader.list(providers, at).filter((provider, i) => {
+    const before = reader.count;
+    reader.read(provider, at.item(i));
+    return reader.count === before;
+  });
+}

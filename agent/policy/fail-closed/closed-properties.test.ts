@@ -1,0 +1,128 @@
+// Whatever the policies, and whichever field an agent does not know: whom the policies refuse, their closed forms refuse. The truth is
+// known, because the field is one that this version enforces; the agent is one that lacks it.
+import { expect, test } from "bun:test";
+import fc from "fast-check";
+import {
+  admitted,
+  documentsOf,
+  hostOf,
+  inPlaintext,
+  limitsOf,
+  routed,
+} from "../../../test/support/policy/guarded-host.ts";
+import type { ResourceDocument } from "../../api/session/session.ts";
+import { closedForm } from "./closed-form.ts";
+import { Vocabulary } from "./document-reader.ts";
+import { ENFORCED_BY_ALL, ENFORCED_SINCE } from "./enforced-fields.ts";
+
+const all = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE];
+/** What no agent lacks: an unknown action refuses what it names, and not all others as ALLOW does; a rule for no host is none. */
+const ALWAYS_KNOWN = ["AuthorizationPolicy.action=ALLOW", "DestinationRule.host"];
+const anAgentWithoutOneOf = (...kinds: string[]) =>
+  fc
+    .constantFrom(
+      ...all
+        .filter((word) => kinds.some((kind) => word.startsWith(`${kind}.`)))
+        .filter((word) => !ALWAYS_KNOWN.includes(word)),
+    )
+    .map((lacking) => ({
+      lacking,
+      vocabulary: new Vocabulary(all.filter((word) => word !== lacking)),
+    }));
+
+/** Words that closed forms are written in themselves. Every agent knows them. */
+const OF_CLOSED_FORMS = [
+  "AuthorizationPolicy.action=DENY",
+  "AuthorizationPolicy.rules.from.source.notPrincipals",
+  "PeerAuthentication.mtls.mode=STRICT",
+  "PeerAuthentication.portLevelMtls.mode=STRICT",
+  ...["name", "requests", "per", "burst"].map((name) => `RateLimit.limits.${name}`),
+  "VirtualService.http.match.method",
+  "DestinationRule.trafficPolicy.tls.mode=ISTIO_MUTUAL",
+  "DestinationRule.subsets.trafficPolicy.tls.mode=ISTIO_MUTUAL",
+];
+
+interface Agent {
+  readonly lacking: string;
+  readonly vocabulary: Vocabulary;
+}
+const closed = (documents: readonly ResourceDocument[], { lacking, vocabulary }: Agent) => {
+  const forms = documents.map((document) => closedForm(document, vocabulary));
+  if (!OF_CLOSED_FORMS.includes(lacking))
+    for (const { document } of forms)
+      expect(document && closedForm(document, vocabulary).unknown).toEqual(document && []);
+  return {
+    host: hostOf(forms.flatMap(({ document }) => document ?? [])),
+    isPartly: forms.some(({ unknown }) => unknown.length > 0),
+  };
+};
+const beyond = (found: readonly string[], truth: readonly string[]): string[] =>
+  found.filter((one) => !truth.includes(one));
+
+test("closed forms are written in what every agent knows", () => {
+  expect(ENFORCED_BY_ALL).toEqual(expect.arrayContaining(OF_CLOSED_FORMS));
+});
+
+test("an agent that lacks a field admits nobody whom the policies refuse", () => {
+  const kinds = ["AuthorizationPolicy", "PeerAuthentication"] as const;
+  let [admissions, refusals] = [0, 0];
+  fc.assert(
+    fc.property(documentsOf(...kinds), anAgentWithoutOneOf(...kinds), (documents, agent) => {
+      const { host, isPartly } = closed(documents, agent);
+      const truth = admitted(hostOf(documents));
+      const found = admitted(host);
+      expect(beyond(found, truth)).toEqual([]);
+      if (!isPartly) return;
+      admissions += found.length;
+      refusals += truth.length - found.length;
+    }),
+    { numRuns: 1_000 },
+  );
+  // It would say nothing if closed forms refused everybody, or nobody more.
+  expect(Math.min(admissions, refusals)).toBeGreaterThan(50);
+}, 60_000);
+
+test("an agent that lacks a field of a RateLimit counts what it counted, and lets no more pass", () => {
+  fc.assert(
+    fc.property(documentsOf("RateLimit"), anAgentWithoutOneOf("RateLimit"), (documents, agent) => {
+      const found = limitsOf(closed(documents, agent).host);
+      for (const limit of limitsOf(hostOf(documents))) {
+        const closer = found.filter(
+          ({ name, counted, perMs, burst, apart }) =>
+            name === limit.name &&
+            beyond(limit.counted, counted).length === 0 &&
+            beyond(apart, limit.apart).length === 0 &&
+            perMs <= limit.perMs &&
+            burst <= limit.burst,
+        );
+        expect(closer).not.toEqual([]);
+      }
+    }),
+    { numRuns: 500 },
+  );
+}, 60_000);
+
+test("an agent that lacks a field of a DestinationRule dials nobody in plaintext whom the rules do not", () => {
+  const kind = "DestinationRule";
+  fc.assert(
+    fc.property(documentsOf(kind), anAgentWithoutOneOf(kind), (documents, agent) => {
+      const truth = inPlaintext(hostOf(documents));
+      expect(beyond(inPlaintext(closed(documents, agent).host), truth)).toEqual([]);
+    }),
+    { numRuns: 500 },
+  );
+}, 60_000);
+
+test("an agent that lacks a clause of a match forwards no request that its route does not take, and answers all that it answers", () => {
+  const match = "VirtualService.http.match";
+  fc.assert(
+    fc.property(documentsOf("VirtualService"), anAgentWithoutOneOf(match), (documents, agent) => {
+      const alone = documents.slice(0, 1);
+      const truth = routed(hostOf(alone));
+      const found = routed(closed(alone, agent).host);
+      expect(beyond(found.forwarded, truth.forwarded)).toEqual([]);
+      expect(beyond(truth.answered, found.answered)).toEqual([]);
+    }),
+    { numRuns: 500 },
+  );
+}, 60_000);

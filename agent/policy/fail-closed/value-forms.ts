@@ -1,0 +1,235 @@
+// The forms that this version reads of a field's value. A value of another form is as unknown as a field of another name.
+import { parseDuration } from "../../api/schema/duration.ts";
+import { isMapping, type Mapping } from "../../api/schema/metadata.ts";
+import {
+  CIPHER_SUITES,
+  hasBraces,
+  isAccountText,
+  isPathTemplate,
+  isPortText,
+  TERMINATE_MODE,
+  TERMINATE_MODES,
+} from "../../api/schema/policy-values.ts";
+import { isBlock } from "../match/address-block.ts";
+
+export type Form = (value: unknown) => boolean;
+
+const isNumber = (value: unknown, min: number, max = 2 ** 32): boolean =>
+  Number.isInteger(value) && Number(value) >= min && Number(value) <= max;
+
+/** An empty list would match nothing, or everything: no schema accepts one. */
+const listOf =
+  (isItem: (text: string) => boolean): Form =>
+  (value) =>
+    Array.isArray(value) &&
+    value.length > 0 &&
+    value.every((item) => typeof item === "string" && item !== "" && isItem(item));
+
+const STRING_MATCHES = ["exact", "prefix", "regex"];
+/** `kindsMin` 0: `{}` asks only that the field is there. */
+const stringMatch =
+  (kindsMin: 0 | 1): Form =>
+  (value) => {
+    if (!isMapping(value)) return false;
+    const given = Object.keys(value).filter((name) => value[name] !== undefined);
+    return (
+      given.length >= kindsMin &&
+      given.length <= 1 &&
+      given.every((name) => STRING_MATCHES.includes(name) && typeof value[name] === "string")
+    );
+  };
+const isPresenceOrMatch = stringMatch(0);
+
+const areMatches = (value: unknown): value is Mapping =>
+  isMapping(value) && Object.values(value).every(isPresenceOrMatch);
+
+/** `*` is no regex, and 0.1.0 refused it. */
+const areOldMatches = (value: unknown): value is Mapping =>
+  areMatches(value) &&
+  !Object.values(value).some((match) => isMapping(match) && match["regex"] === "*");
+
+const isDestination = (value: unknown): boolean =>
+  isMapping(value) &&
+  isMapping(value["destination"]) &&
+  typeof value["destination"]["host"] === "string";
+
+const AUTHORITY = [
+  "service",
+  "port",
+  "timeout",
+  "failOpen",
+  "statusOnError",
+  "includeRequestBodyInCheck",
+];
+const HTTP_AUTHORITY = [
+  ...AUTHORITY,
+  "pathPrefix",
+  "includeRequestHeadersInCheck",
+  "includeAdditionalHeadersInCheck",
+  "headersToUpstreamOnAllow",
+  "headersToDownstreamOnAllow",
+  "headersToDownstreamOnDeny",
+];
+/** Of these fields and no other: an authority that is asked otherwise than its owner says may answer otherwise. */
+const onlyWith =
+  (names: readonly string[]): Form =>
+  (value) =>
+    isMapping(value) && Object.keys(value).every((name) => names.includes(name));
+
+const GATEWAY_SERVER = ["port", "hosts", "bind", "name", "tls", "defaultEndpoint"];
+const GATEWAY_TLS = [
+  "httpsRedirect",
+  "mode",
+  "credentialName",
+  "credentialNames",
+  "serverCertificate",
+  "privateKey",
+  "tlsCertificates",
+  "caCertificates",
+  "caCertCredentialName",
+  "caCertCredentialNames",
+  "caCrl",
+  "subjectAltNames",
+  "verifyCertificateHash",
+  "verifyCertificateSpki",
+  "insecureSkipVerify",
+  "minProtocolVersion",
+  "maxProtocolVersion",
+  "cipherSuites",
+];
+const GATEWAY_TLS_MODES = [
+  undefined,
+  "PASSTHROUGH",
+  "SIMPLE",
+  "MUTUAL",
+  "OPTIONAL_MUTUAL",
+  "ISTIO_MUTUAL",
+  "AUTO_PASSTHROUGH",
+];
+const isGatewayTls = (value: unknown): boolean =>
+  isMapping(value) &&
+  onlyWith(GATEWAY_TLS)(value) &&
+  GATEWAY_TLS_MODES.includes(value["mode"] as string | undefined);
+/** Settings that this version does not know might keep clients out. */
+const isGatewayServer = (value: unknown): boolean =>
+  isMapping(value) &&
+  onlyWith(GATEWAY_SERVER)(value) &&
+  (value["tls"] === undefined || isGatewayTls(value["tls"]));
+
+const everyWith =
+  (names: readonly string[], isItem: (item: Mapping) => boolean = () => true): Form =>
+  (value) =>
+    Array.isArray(value) &&
+    value.every((item) => onlyWith(names)(item) && isMapping(item) && isItem(item));
+const orNone =
+  (form: Form): Form =>
+  (value) =>
+    value === undefined || form(value);
+
+const isValidation: Form = (value) =>
+  isMapping(value) &&
+  onlyWith(["caCertificateRefs", "mode"])(value) &&
+  [undefined, "AllowValidOnly", "AllowInsecureFallback"].includes(value["mode"] as undefined);
+const isFrontendTls: Form = (value) =>
+  isMapping(value) && onlyWith(["validation"])(value) && orNone(isValidation)(value["validation"]);
+const isBackendTls = onlyWith(["clientCertificateRef"]);
+const isFrontend = ({ frontend = {}, backend }: Mapping): boolean =>
+  orNone(isBackendTls)(backend) &&
+  isMapping(frontend) &&
+  onlyWith(["default", "perPort"])(frontend) &&
+  orNone(isFrontendTls)(frontend["default"]) &&
+  orNone(everyWith(["port", "tls"], ({ tls }) => isFrontendTls(tls)))(frontend["perPort"]);
+
+const areTlsOptions: Form = (value) =>
+  isMapping(value) &&
+  onlyWith([TERMINATE_MODE, CIPHER_SUITES])(value) &&
+  [undefined, ...TERMINATE_MODES].includes(value[TERMINATE_MODE] as undefined);
+
+const isListenerTls: Form = (value) =>
+  isMapping(value) &&
+  onlyWith(["mode", "certificateRefs", "frontendValidation", "options"])(value) &&
+  orNone(isValidation)(value["frontendValidation"]) &&
+  orNone(areTlsOptions)(value["options"]);
+
+const isListener = ({ protocol, tls, allowedRoutes }: Mapping): boolean =>
+  ["HTTP", "HTTPS", "TLS", "TCP", "UDP"].includes(String(protocol)) &&
+  orNone(isListenerTls)(tls) &&
+  orNone(onlyWith(["namespaces", "kinds"]))(allowedRoutes);
+
+const FILTERS = [
+  ...["type", "requestHeaderModifier", "responseHeaderModifier", "requestRedirect"],
+  ...["urlRewrite", "requestMirror", "cors"],
+];
+const isRouteRule = ({ matches, filters }: Mapping): boolean =>
+  orNone(everyWith(["path", "method", "headers", "queryParams"]))(matches) &&
+  orNone(everyWith(FILTERS))(filters);
+
+export const FORMS = {
+  boolean: (value: unknown) => typeof value === "boolean",
+  true: (value: unknown) => value === true,
+  string: (value: unknown) => typeof value === "string",
+  text: (value: unknown) => typeof value === "string" && value !== "",
+  count: (value: unknown) => isNumber(value, 1),
+  id: (value: unknown) => isNumber(value, 0),
+  port: (value: unknown) => isNumber(value, 1, 65_535),
+  time: (value: unknown) => {
+    const parsed = typeof value === "string" ? parseDuration(value) : undefined;
+    return parsed?.ok === true && parsed.value >= 1;
+  },
+  mapping: isMapping,
+  list: Array.isArray,
+  texts: listOf(() => true),
+  block: (value: unknown) => typeof value === "string" && isBlock(value),
+  blocks: listOf(isBlock),
+  accounts: listOf(isAccountText),
+  ports: listOf(isPortText),
+  paths: listOf((text) => !hasBraces(text)),
+  /** For agents that know templates (enforced-fields.ts). */
+  templates: listOf((text) => !hasBraces(text) || isPathTemplate(text)),
+  /** Exact values: a pattern would be another form. */
+  labels: (value: unknown) =>
+    isMapping(value) &&
+    Object.values(value).every((text) => typeof text === "string" && /^[-\w.]*$/.test(text)),
+  everybody: (value: unknown) => Array.isArray(value) && value.every((name) => name === "*"),
+  match: stringMatch(1),
+  authority: onlyWith(AUTHORITY),
+  httpAuthority: onlyWith(HTTP_AUTHORITY),
+  gatewayServers: (value: unknown) => Array.isArray(value) && value.every(isGatewayServer),
+  listeners: everyWith(
+    ["name", "hostname", "port", "protocol", "tls", "allowedRoutes"],
+    isListener,
+  ),
+  infrastructure: onlyWith(["labels", "annotations"]),
+  addresses: everyWith(["type", "value"], ({ type }) => type === "Hostname"),
+  allowedListeners: onlyWith(["namespaces"]),
+  gatewayRef: onlyWith(["group", "kind", "name", "namespace"]),
+  targets: everyWith(["group", "kind", "name", "sectionName"], ({ kind }) =>
+    ["Service", "ServiceEntry"].includes(String(kind)),
+  ),
+  backendValidation: onlyWith([
+    ...["hostname", "caCertificateRefs", "wellKnownCACertificates", "subjectAltNames"],
+  ]),
+  backendTls: isBackendTls,
+  gatewayTls: (value: unknown) =>
+    isMapping(value) && onlyWith(["frontend", "backend"])(value) && isFrontend(value),
+  routeRules: everyWith(
+    ["name", "matches", "filters", "backendRefs", "timeouts", "retry"],
+    isRouteRule,
+  ),
+  matches: areMatches,
+  /** As 0.1.0 reads them. */
+  oldMatches: areOldMatches,
+  /** Of headers; claims are for agents that know them (enforced-fields.ts). */
+  headers: (value: unknown) =>
+    areOldMatches(value) && !Object.keys(value).some((name) => name.startsWith("@")),
+  destinations: (value: unknown) => Array.isArray(value) && value.every(isDestination),
+} as const satisfies Readonly<Record<string, Form>>;
+
+export type FormName = keyof typeof FORMS;
+
+/** What of a condition's values this version reads depends on its key. */
+export function conditionForm(key: unknown): Form {
+  if (key === "destination.port") return FORMS.ports;
+  if (key === "source.serviceAccount") return FORMS.accounts;
+  return typeof key === "string" && key.endsWith(".ip") ? FORMS.blocks : FORMS.texts;
+}

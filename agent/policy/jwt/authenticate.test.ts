@@ -1,0 +1,393 @@
+import { beforeAll, beforeEach, describe, expect, test } from "bun:test";
+import { exportJWK, generateKeyPair, type JWK, SignJWT } from "jose";
+import type { RequestAuthenticationSpec } from "../../api/security/request-authentication.ts";
+import { verifyToken } from "../../pki/token-signature.ts";
+import { HEAD_LIMITS, RequestHead } from "../../protocol/http1/head.ts";
+import { readRequestHead } from "../../protocol/http1/read-request.ts";
+import { compileTokenRules } from "../compile/workloads/request-authentication.ts";
+import { Authenticator } from "./authenticate.ts";
+import { KeyBook } from "./jwks-cache.ts";
+import { TokenDesk } from "./verifier.ts";
+
+const ISSUER = "https://id.example.com";
+const NOW_MS = 1_800_000_000_000;
+const NOW = NOW_MS / 1_000;
+
+type Algorithm = "RS256" | "PS384" | "ES256" | "ES512" | "EdDSA";
+interface Signer {
+  readonly privateKey: CryptoKey;
+  readonly jwk: JWK;
+}
+const signers = new Map<string, Signer>();
+
+async function newSigner(algorithm: Algorithm, kid: string): Promise<Signer> {
+  const { privateKey, publicKey } = await generateKeyPair(algorithm, { extractable: true });
+  const jwk = { ...(await exportJWK(publicKey)), kid, alg: algorithm };
+  return { privateKey: privateKey as CryptoKey, jwk };
+}
+
+beforeAll(async () => {
+  for (const algorithm of ["RS256", "PS384", "ES256", "ES512", "EdDSA"] as const)
+    signers.set(algorithm, await newSigner(algorithm, algorithm));
+  signers.set("other", await newSigner("ES256", "other"));
+});
+const signer = (name: string): Signer => signers.get(name) as Signer;
+const keySet = (...names: string[]): string =>
+  JSON.stringify({ keys: names.map((name) => signer(name).jwk) });
+
+const sign = (claims: object, by = "ES256", header: object = {}): Promise<string> =>
+  new SignJWT({ iss: ISSUER, sub: "alice", exp: NOW + 600, ...claims })
+    .setProtectedHeader({ alg: signer(by).jwk.alg ?? "", kid: signer(by).jwk.kid ?? "", ...header })
+    .sign(signer(by).privateKey);
+
+let verified: number;
+let judgings: number;
+let wanted: string[];
+let nowMs: number;
+let book: KeyBook;
+let desk: TokenDesk;
+beforeEach(() => {
+  [verified, judgings, wanted, nowMs] = [0, 0, [], NOW_MS];
+  book = new KeyBook((url) => wanted.push(url));
+  desk = new TokenDesk({
+    keys: book,
+    wallMs: () => nowMs,
+    verify: (...asked) => {
+      verified++;
+      return verifyToken(...asked);
+    },
+    onJudging: () => void judgings++,
+    bug: (error) => {
+      throw error;
+    },
+  });
+});
+
+type JwtRule = NonNullable<RequestAuthenticationSpec["jwtRules"]>[number];
+const checker = (...jwtRules: JwtRule[]): Authenticator =>
+  new Authenticator(
+    compileTokenRules(
+      [{ name: "a", namespace: "default", labels: {}, title: "", spec: { jwtRules } }],
+      { namespace: "default", labels: {} },
+      "istio-system",
+    ),
+    desk,
+  );
+
+function headOf(fields: string, target = "/"): RequestHead {
+  const head = new RequestHead();
+  const bytes = new TextEncoder().encode(`GET ${target} HTTP/1.1\r\nhost: a\r\n${fields}\r\n`);
+  expect(readRequestHead(head, bytes, 0, bytes.length, HEAD_LIMITS)).toBe(bytes.length);
+  return head;
+}
+const bearer = (token: string): string => `authorization: Bearer ${token}\r\n`;
+
+/** The user, the refusal, or undefined. Waits as the data path does. */
+async function ask(of: Authenticator, fields: string, target = "/"): Promise<string | undefined> {
+  let found = of.check(headOf(fields, target), nowMs, false);
+  if (found?.is === "held") {
+    const wait = found;
+    await new Promise<void>((resolve) => wait.ask(resolve));
+    found = of.check(headOf(fields, target), nowMs, true);
+  }
+  if (found === undefined) return undefined;
+  if (found.is === "verified") return String(found.claims["sub"]);
+  return found.is === "refused" ? `${found.status} ${found.reason}` : found.is;
+}
+
+describe("a token", () => {
+  test.each(["RS256", "PS384", "ES256", "ES512", "EdDSA"])(
+    "signed by %s names its user",
+    async (by) => {
+      const of = checker({
+        issuer: ISSUER,
+        jwks: keySet("RS256", "PS384", "ES256", "ES512", "EdDSA"),
+      });
+      expect(await ask(of, bearer(await sign({ sub: by }, by)))).toBe(by);
+    },
+  );
+
+  test("that fits no key asks the loop to yield, though no signature is checked", async () => {
+    const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
+    expect(await ask(of, bearer(await sign({}, "other")))).toStartWith("401 ");
+    expect([verified, judgings]).toEqual([0, 1]);
+  });
+
+  test("is verified once, and then known by all its bytes", async () => {
+    const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
+    const token = await sign({});
+    for (let i = 0; i < 3; i++) expect(await ask(of, bearer(token))).toBe("alice");
+    expect(verified).toBe(1);
+    expect(of.check(headOf(bearer(token)), nowMs, false)?.is).toBe("verified");
+    const [head = "", payload = "", signature = ""] = token.split(".");
+    const forged = btoa(atob(payload).replace("alice", "admin")).replace(/=+$/, "");
+    expect(await ask(of, bearer(`${head}.${forged}.${signature}`))).toBe(
+      "401 Jwt verification fails",
+    );
+    expect(await ask(of, bearer(`${head}.${forged}.${signature}`))).toBe(
+      "401 Jwt verification fails",
+    );
+    expect(verified).toBe(2);
+  });
+
+  test("that many requests bring at once is verified once", async () => {
+    const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
+    const token = bearer(await sign({}));
+    const all = await Promise.all(Array.from({ length: 20 }, () => ask(of, token)));
+    expect([new Set(all), verified]).toEqual([new Set(["alice"]), 1]);
+  });
+
+  test("is known until it expires, and a minute for clocks that differ", async () => {
+    const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
+    const token = bearer(await sign({ exp: NOW + 10 }));
+    expect(await ask(of, token)).toBe("alice");
+    nowMs += 69_000;
+    expect(await ask(of, token)).toBe("alice");
+    nowMs += 2_000;
+    expect(await ask(of, token)).toBe("401 Jwt is expired");
+    expect(verified).toBe(1);
+  });
+
+  test("that is not valid yet is, once it is", async () => {
+    const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
+    const token = bearer(await sign({ nbf: NOW + 100 }));
+    expect(await ask(of, token)).toBe("401 Jwt not yet valid");
+    nowMs += 41_000;
+    expect(await ask(of, token)).toBe("alice");
+  });
+});
+
+describe("refused without a verification", () => {
+  const unsigned = (header: object, claims: object = { iss: ISSUER, sub: "alice" }): string =>
+    [header, claims].map((part) => btoa(JSON.stringify(part)).replace(/=+$/, "")).join(".");
+
+  test("none, shared secrets and extensions", async () => {
+    const of = checker({ issuer: ISSUER, jwks: keySet("RS256", "ES256") });
+    const refused = "401 Jwt header [alg] is not supported";
+    for (const header of [
+      { alg: "none" },
+      { alg: "None" },
+      { alg: "HS256" },
+      {},
+      { alg: "constructor" },
+      { alg: "ES256", crit: ["b64"], b64: false },
+    ])
+      expect(await ask(of, bearer(`${unsigned(header)}.AAAA`))).toBe(refused);
+    expect(await ask(of, bearer(`${unsigned({ alg: "none" })}.`))).toStartWith("401 Jwt is not in");
+    expect(verified).toBe(0);
+  });
+
+  test("a key of another family, or for another algorithm", async () => {
+    const of = checker({ issuer: ISSUER, jwks: keySet("RS256") });
+    const missing = "401 Jwks doesn't have key to match kid or alg from Jwt";
+    expect(await ask(of, bearer(await sign({}, "ES256", { kid: "RS256" })))).toBe(missing);
+    expect(await ask(of, bearer(`${unsigned({ alg: "PS256", kid: "RS256" })}.AAAA`))).toBe(missing);
+    expect(verified).toBe(0);
+  });
+
+  test("whatever is no token, is for others, or of others", async () => {
+    const of = checker({ issuer: ISSUER, jwks: keySet("ES256"), audiences: ["https://orders/"] });
+    const form =
+      "401 Jwt is not in the form of Header.Payload.Signature with two dots and 3 sections";
+    for (const text of ["opaque", "a.b", "a.b.c.d", "a.b.ä", "a.b.c, Bearer d.e.f"])
+      expect([text, await ask(of, bearer(text))]).toEqual([text, form]);
+    expect(await ask(of, bearer("e30.e30.e30"))).toBe("401 Jwt header [alg] is not supported");
+    expect(await ask(of, bearer("a.b.c"))).toBe("401 Jwt header is an invalid JSON");
+    expect(await ask(of, bearer(await sign({ iss: "https://evil" })))).toBe(
+      "401 Jwt issuer is not configured",
+    );
+    for (const aud of [undefined, "cart", ["cart", "orders2"]])
+      expect(await ask(of, bearer(await sign({ aud })))).toBe(
+        "403 Audiences in Jwt are not allowed",
+      );
+    expect(verified).toBe(0);
+    expect(await ask(of, bearer(await sign({ aud: ["cart", "orders"] })))).toBe("alice");
+  });
+});
+
+describe("places", () => {
+  test("no token passes, and so do other credentials", async () => {
+    const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
+    for (const fields of ["", "authorization: Basic YTpi\r\n", "authorization: Bearer\r\n"])
+      expect(await ask(of, fields)).toBeUndefined();
+    expect(await ask(of, "", "/?a=1&access_token=")).toBeUndefined();
+  });
+
+  test("the scheme has no case, and any number of spaces behind it", async () => {
+    const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
+    const token = await sign({});
+    expect(await ask(of, `Authorization: bearer   ${token}\r\n`)).toBe("alice");
+    expect(await ask(of, "authorization: BEARER forged\r\n")).toStartWith("401");
+  });
+
+  test("a token is found behind other credentials, and behind any kind of blank", async () => {
+    const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
+    const token = await sign({});
+    const behind = (text: string, one = "forged") => ask(of, `authorization: ${text}${one}\r\n`);
+    expect(await behind("Basic YTpi, Bearer ", token)).toBe("alice");
+    for (const text of ["Basic YTpi, Bearer ", "Bearer\t", "Bearer\u00a0", "Bearer \t "])
+      expect([text, await behind(text)]).toEqual([text, expect.stringMatching(/^401/)]);
+    expect(await behind(`Bearer ${token}, Bearer `)).toStartWith("401");
+  });
+
+  test("a query parameter is found however it is written", async () => {
+    const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
+    const token = await sign({});
+    expect(await ask(of, "", `/?a=1&access_token=${token}`)).toBe("alice");
+    expect(await ask(of, "", `/?access%5ftoken=${token.replaceAll(".", "%2E")}&b`)).toBe("alice");
+    const forms = ["%61ccess_token", "access.token", "access+token", "+access[token"];
+    for (const name of [...forms, "access_token%00x", "a=1;access_token", "access_token=;b"])
+      expect([name, await ask(of, "", `/?${name}=forged`)]).toEqual([
+        name,
+        expect.stringMatching(/^401/),
+      ]);
+    expect(await ask(of, "", "/?a=1.5&access-token=forged&accesstoken=forged")).toBeUndefined();
+  });
+
+  test("named headers, parameters and cookies take the place of the usual ones", async () => {
+    const of = checker({
+      issuer: ISSUER,
+      jwks: keySet("ES256"),
+      fromHeaders: [{ name: "X-Jwt", prefix: "Token " }, { name: "x-raw" }],
+      fromParams: ["t"],
+      fromCookies: ["session", "my_session"],
+    });
+    const token = await sign({});
+    expect(await ask(of, bearer(token))).toBeUndefined();
+    expect(await ask(of, `x-jwt: Token ${token}\r\n`)).toBe("alice");
+    expect(await ask(of, `x-raw: ${token}\r\n`)).toBe("alice");
+    expect(await ask(of, "", `/?t=${token}`)).toBe("alice");
+    expect(await ask(of, `cookie: a=b; session="${token}"\r\n`)).toBe("alice");
+    expect(await ask(of, "cookie: a=b\r\ncookie: session=forged\r\n")).toStartWith("401");
+    expect(await ask(of, "cookie: a=b; my.session=forged\r\n")).toStartWith("401");
+  });
+
+  test("one bad token spoils the request, wherever the good one stands", async () => {
+    const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
+    const token = await sign({});
+    const forged = await sign({ sub: "admin" }, "other", { kid: "ES256" });
+    expect(await ask(of, bearer(token) + bearer(forged))).toBe("401 Jwt verification fails");
+    expect(await ask(of, bearer(forged) + bearer(token))).toBe("401 Jwt verification fails");
+    expect(await ask(of, bearer(token), `/?access_token=${forged}`)).toStartWith("401");
+    expect(await ask(of, bearer(token), `/?access_token=${token}`)).toBe("alice");
+    expect(await ask(of, bearer(token).repeat(9))).toBe("401 more than 8 tokens in one request");
+  });
+});
+
+describe("several rules", () => {
+  test("a token satisfies one of those of its issuer; the first by issuer names the user", async () => {
+    const of = checker(
+      { issuer: "b", jwks: keySet("other") },
+      { issuer: "a", jwks: keySet("ES256"), audiences: ["x"] },
+      { issuer: "a", jwks: keySet("ES256"), audiences: ["y"], fromHeaders: [{ name: "x-jwt" }] },
+    );
+    expect(await ask(of, bearer(await sign({ iss: "b" }, "other")))).toBe("alice");
+    expect(await ask(of, bearer(await sign({ iss: "b" })))).toStartWith("401");
+    expect(await ask(of, bearer(await sign({ iss: "a", aud: "y" })))).toStartWith("403");
+    const bob = await sign({ iss: "b", sub: "bob" }, "other");
+    const ann = await sign({ iss: "a", sub: "ann", aud: "y" });
+    expect(await ask(of, `${bearer(bob)}x-jwt: ${ann}\r\n`)).toBe("ann");
+  });
+
+  test("a rule without an issuer takes tokens of any that its keys signed", async () => {
+    const of = checker({ jwks: keySet("ES256") });
+    expect(await ask(of, bearer(await sign({ iss: "anybody" })))).toBe("alice");
+    expect(await ask(of, bearer(await sign({ iss: undefined })))).toBe("alice");
+  });
+});
+
+describe("keys of an issuer", () => {
+  const URL = `${ISSUER}/.well-known/openid-configuration`;
+  const tell = (...names: string[]) =>
+    book.hear([{ url: URL, keys: names.map((name) => ({ ...signer(name).jwk })) }]);
+
+  test("a token waits for the first keys, and for news when its own is not there", async () => {
+    const of = checker({ issuer: ISSUER });
+    const first = ask(of, bearer(await sign({})));
+    expect(wanted).toEqual([URL]);
+    tell("ES256");
+    expect(await first).toBe("alice");
+    const rotated = ask(of, bearer(await sign({}, "other")));
+    await Promise.resolve();
+    expect(wanted).toEqual([URL, URL]);
+    tell("ES256", "other");
+    expect(await rotated).toBe("alice");
+  });
+
+  test("an issuer that never answered refuses, and what it refused passes once it does", async () => {
+    const of = checker({ issuer: ISSUER });
+    const token = bearer(await sign({}));
+    const refused = ask(of, token);
+    book.hear([{ url: URL, keys: undefined }]);
+    expect(await refused).toBe("401 Jwks remote fetch is failed");
+    tell("ES256");
+    expect(await ask(of, token)).toBe("alice");
+  });
+
+  test("a key that is gone takes its tokens with it; one that comes leaves them", async () => {
+    const of = checker({ issuer: ISSUER });
+    tell("ES256");
+    const token = bearer(await sign({}));
+    expect(await ask(of, token)).toBe("alice");
+    tell("ES256", "RS256");
+    expect([await ask(of, token), verified]).toEqual(["alice", 1]);
+    tell("RS256");
+    const after = ask(of, token);
+    tell("RS256");
+    expect(await after).toBe("401 Jwks doesn't have key to match kid or alg from Jwt");
+  });
+
+  test("a caller that makes up tokens does not keep those of others from being verified", async () => {
+    const of = checker({ issuer: ISSUER });
+    tell("ES256");
+    const bogus = await Promise.all(
+      Array.from({ length: 1_100 }, (_, i) => sign({}, "ES256", { kid: `${i}` })),
+    );
+    const asked = bogus.map((token) => of.check(headOf(bearer(token)), nowMs, false, "greedy")?.is);
+    expect([asked[500], asked.at(-1)]).toEqual(["held", "too_many"]);
+    expect(await ask(of, bearer(await sign({})))).toBe("alice");
+  });
+
+  test("a key or a token without a name may be any of its kind", async () => {
+    const { kid: _, ...nameless } = signer("ES256").jwk;
+    const jwks = JSON.stringify({ keys: [signer("other").jwk, nameless] });
+    expect(await ask(checker({ issuer: ISSUER, jwks }), bearer(await sign({})))).toBe("alice");
+    const plain = await sign({}, "other", { kid: undefined });
+    expect(await ask(checker({ issuer: ISSUER, jwks }), bearer(plain))).toBe("alice");
+  });
+});
+
+describe("what the app is told", () => {
+  const outputOf = async (rule: JwtRule, claims: object) => {
+    const of = checker({ issuer: ISSUER, jwks: keySet("ES256"), ...rule });
+    const token = bearer(await sign(claims));
+    await ask(of, token);
+    const found = of.check(headOf(token), nowMs, false);
+    return found?.is === "verified" ? new TextDecoder().decode(found.outputBytes) : found?.is;
+  };
+
+  test("claims as text, lists and objects in base64; what could end a field is left out", async () => {
+    const names = ["sub", "level", "admin", "groups", "address.city", "evil", "none", "name"];
+    const outputClaimToHeaders = names.map((claim) => ({ header: `X-${claim.at(0)}`, claim }));
+    const claims = {
+      level: 7,
+      admin: true,
+      groups: ["a"],
+      address: { city: "Bonn" },
+      name: "Jörg",
+    };
+    expect(await outputOf({ outputClaimToHeaders }, { ...claims, evil: "a\r\nx-s: root" })).toBe(
+      `x-s: alice\r\nx-l: 7\r\nx-a: true\r\nx-g: ${btoa('["a"]')}\r\nx-a: Bonn\r\nx-n: Jörg\r\n`,
+    );
+  });
+
+  test("the payload as it was signed, and no more than fits", async () => {
+    const told = await outputOf({ outputPayloadToHeader: "x-jwt" }, {});
+    expect(JSON.parse(atob(told?.slice("x-jwt: ".length).trim() ?? ""))).toMatchObject({
+      sub: "alice",
+    });
+    expect(await outputOf({ outputPayloadToHeader: "x-jwt" }, { a: "x".repeat(9_000) })).toBe(
+      "refused",
+    );
+  });
+});

@@ -1,0 +1,215 @@
+// RequestAuthentication at run time, to Istio's semantics: no token passes, a bad one does not, and every token at a place that a rule names
+// must satisfy one of the rules that look there. Of several valid ones the first names the end user, by order of the rules.
+// https://istio.io/latest/docs/reference/config/security/request_authentication/
+import { bytesOf, readLatin1 } from "../../base/bytes.ts";
+import type { TokenPlace, TokenRule } from "../jwt-rules.ts";
+import { cookiesNamed, type FoundParam, paramsNamed, type TokenHead } from "./token-locations.ts";
+import type { JudgedToken, RefusedToken, VerifiedToken } from "./validate.ts";
+import type { TokenDesk } from "./verifier.ts";
+
+/** Some token is not known yet. The request is to be decided again after `ask` called back, or when it is due. */
+export class TokenWait {
+  readonly is = "held";
+  readonly withinMs: number;
+  readonly #waits: readonly Promise<void>[];
+  #isWaiting = true;
+
+  constructor(waits: readonly Promise<void>[], withinMs: number) {
+    this.#waits = waits;
+    this.withinMs = withinMs;
+  }
+
+  ask(goOn: () => void): void {
+    void Promise.all(this.#waits).then(() => {
+      if (this.#isWaiting) goOn();
+    });
+  }
+  cancel(): void {
+    this.#isWaiting = false;
+  }
+}
+
+/** Too many tokens are being judged. */
+export interface TooManyTokens {
+  readonly is: "too_many";
+}
+
+/** Undefined: the request has no token. */
+export type Authentication = VerifiedToken | RefusedToken | TokenWait | TooManyTokens | undefined;
+
+interface Place {
+  readonly at: TokenPlace;
+  /** Of a header: lower case. */
+  readonly prefix: Uint8Array;
+  readonly rules: readonly TokenRule[];
+  readonly owner: number;
+}
+
+const OVERDUE: RefusedToken = {
+  is: "refused",
+  status: 401,
+  reason: "Jwks remote fetch is failed",
+  untilMs: 0,
+};
+const TOO_MANY: TooManyTokens = { is: "too_many" };
+/** Of one request. More are not looked at, so the request is refused. */
+const TOKENS_MAX = 8;
+const MANY_IN_ONE: RefusedToken = { ...OVERDUE, reason: "more than 8 tokens in one request" };
+/** Beside what the slowest issuer may take. */
+const VERIFY_MS = 1_000;
+
+export class Authenticator {
+  readonly rules: readonly TokenRule[];
+  readonly #places: readonly Place[];
+  readonly #desk: TokenDesk;
+  readonly #withinMs: number;
+  /** Of the request at hand. */
+  #found: VerifiedToken | undefined;
+  #refused: RefusedToken | TooManyTokens | undefined;
+  #waits: Promise<void>[] = [];
+  #count = 0;
+  #caller = "";
+
+  constructor(rules: readonly TokenRule[], desk: TokenDesk) {
+    this.rules = rules;
+    this.#desk = desk;
+    this.#places = placesOf(rules, desk);
+    this.#withinMs =
+      VERIFY_MS + Math.max(0, ...rules.map(({ keys }) => (keys.is === "url" ? keys.timeoutMs : 0)));
+  }
+
+  /** `hasWaited`: this request was held for its tokens before, and is not held again. `caller`: who brings them; programs of this host are one. */
+  check(head: TokenHead, wallMs: number, hasWaited: boolean, caller = ""): Authentication {
+    this.#caller = caller;
+    this.#found = undefined;
+    this.#refused = undefined;
+    this.#count = 0;
+    for (const place of this.#places) this.#look(place, head, wallMs);
+    if (this.#refused !== undefined) {
+      this.#waits = [];
+      return this.#refused;
+    }
+    if (this.#waits.length === 0) return this.#found;
+    const waits = this.#waits;
+    this.#waits = [];
+    return hasWaited ? OVERDUE : new TokenWait(waits, this.#withinMs);
+  }
+
+  #look(place: Place, head: TokenHead, wallMs: number): void {
+    const { at } = place;
+    if (at.is === "header") {
+      for (let i = head.find(at.name); i >= 0; i = head.find(at.name, i + 1))
+        this.#lookInField(place, head, i, wallMs);
+    } else if (at.is === "param") {
+      if (head.queryEnd === head.queryStart) return;
+      for (const { token } of paramsNamed(head.query, at.name))
+        this.#lookAtText(place, token, wallMs);
+    } else for (const token of cookiesNamed(head, at.name)) this.#lookAtText(place, token, wallMs);
+  }
+
+  #lookInField(place: Place, head: TokenHead, index: number, wallMs: number): void {
+    const { bytes, fields } = head;
+    const end = fields[index * 4 + 3] as number;
+    const start = tokenStart(bytes, fields[index * 4 + 2] as number, end, place.prefix);
+    if (start >= end) return;
+    const known = this.#judge(place, bytes, start, end, wallMs);
+    if (known?.is === "verified" && known.rule.isForwarded !== true) head.dropField(index);
+  }
+
+  #lookAtText(place: Place, token: string, wallMs: number): void {
+    const bytes = bytesOf(token);
+    this.#judge(place, bytes, 0, bytes.length, wallMs);
+  }
+
+  /** Undefined: it is not known yet. */
+  #judge(
+    place: Place,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+    wallMs: number,
+  ): JudgedToken | TooManyTokens | undefined {
+    if (++this.#count > TOKENS_MAX) {
+      this.#refused ??= MANY_IN_ONE;
+      return MANY_IN_ONE;
+    }
+    const { owner, rules } = place;
+    const known =
+      this.#desk.find(bytes, start, end, owner, wallMs) ??
+      this.#desk.judge(readLatin1(bytes, start, end), rules, owner, this.#caller) ??
+      TOO_MANY;
+    if (known instanceof Promise) {
+      this.#waits.push(known);
+      return undefined;
+    }
+    if (known.is !== "verified") this.#refused ??= known;
+    else if (this.#found === undefined || this.#isBefore(known, this.#found)) this.#found = known;
+    return known;
+  }
+
+  /** Tokens in the query that the app is not to get, the last first: to be cut out once the request was checked and is decided. */
+  paramsToCut(head: TokenHead, wallMs: number): readonly FoundParam[] {
+    if (head.queryEnd === head.queryStart) return NO_PARAMS;
+    const found = this.#places.flatMap(({ at, owner }) =>
+      at.is !== "param"
+        ? []
+        : paramsNamed(head.query, at.name).filter(({ token }) => {
+            const bytes = bytesOf(token);
+            const known = this.#desk.find(bytes, 0, bytes.length, owner, wallMs);
+            return known?.is !== "verified" || known.rule.isForwarded !== true;
+          }),
+    );
+    return found.length === 0 ? NO_PARAMS : found.sort((a, b) => b.start - a.start);
+  }
+
+  #isBefore(one: VerifiedToken, other: VerifiedToken): boolean {
+    return this.rules.indexOf(one.rule) < this.rules.indexOf(other.rule);
+  }
+}
+
+/** Rules that look at the same place are asked together. */
+function placesOf(rules: readonly TokenRule[], desk: TokenDesk): Place[] {
+  const byPlace = new Map<string, { at: TokenPlace; rules: TokenRule[] }>();
+  for (const rule of rules)
+    for (const at of rule.from) {
+      const name = JSON.stringify(at);
+      const there = byPlace.get(name);
+      if (there === undefined) byPlace.set(name, { at, rules: [rule] });
+      else if (!there.rules.includes(rule)) there.rules.push(rule);
+    }
+  return [...byPlace.values()].map((place) => ({
+    ...place,
+    prefix: bytesOf(place.at.is === "header" ? place.at.prefix : ""),
+    owner: desk.newOwner(),
+  }));
+}
+
+const NO_PARAMS: readonly FoundParam[] = [];
+const SPACE = 32;
+/** Programs split at these: blanks, and in some encodings bytes beyond ASCII, which no token has. */
+const isBlank = (byte: number | undefined): boolean =>
+  byte !== undefined && (byte === SPACE || byte === 9 || byte > 127);
+
+/** Where the token begins; `end`: there is none, as in `Authorization: Basic`. The prefix may stand behind other credentials, as in Envoy. */
+function tokenStart(bytes: Uint8Array, start: number, end: number, prefix: Uint8Array): number {
+  if (prefix.length === 0) return start;
+  for (let from = start; from + prefix.length < end; from++) {
+    if (!isPrefixAt(bytes, from, prefix)) continue;
+    let at = from + prefix.length;
+    while (at < end && isBlank(bytes[at])) at++;
+    return at;
+  }
+  return end;
+}
+
+function isPrefixAt(bytes: Uint8Array, from: number, prefix: Uint8Array): boolean {
+  for (let i = 0; i < prefix.length; i++) {
+    const byte = bytes[from + i] as number;
+    const isSame =
+      prefix[i] === SPACE
+        ? isBlank(byte)
+        : (byte >= 65 && byte <= 90 ? byte | 32 : byte) === prefix[i];
+    if (!isSame) return false;
+  }
+  return true;
+}

@@ -1,0 +1,82 @@
+// A token as text (RFC 7519, JWS compact form) into its header and claims. Nothing is proven by it: see validate.ts. Words of refusals are
+// those of Envoy, which people search for.
+import { isMapping, type Mapping } from "../../api/schema/metadata.ts";
+import { isTokenAlgorithm } from "../../api/security/jwks.ts";
+import type { Claims } from "../end-user.ts";
+
+export interface ReadToken {
+  readonly text: string;
+  readonly algorithm: string;
+  readonly keyId: string | undefined;
+  /** As it was signed, in base64url. */
+  readonly payload: string;
+  readonly claims: Claims;
+  readonly issuer: string | undefined;
+  readonly audiences: readonly string[];
+  /** Unix milliseconds. */
+  readonly notBeforeMs: number;
+  readonly expiresMs: number;
+}
+
+/** Longer ones are refused unread. */
+export const TOKEN_CHARS_MAX = 32 * 1024;
+
+const FORM = /^([A-Za-z0-9_-]+)\.([A-Za-z0-9_-]+)\.([A-Za-z0-9_-]+)$/;
+
+/** The token, or why it is none. */
+export function readToken(text: string): ReadToken | string {
+  const [, head = "", payload = ""] =
+    (text.length <= TOKEN_CHARS_MAX ? FORM.exec(text) : null) ?? [];
+  if (head === "")
+    return "Jwt is not in the form of Header.Payload.Signature with two dots and 3 sections";
+  const header = parsePart(head);
+  if (header === undefined) return "Jwt header is an invalid JSON";
+  const { alg: algorithm, kid, crit } = header;
+  // An extension that must be understood (RFC 7515 4.1.11): none is.
+  if (!isTokenAlgorithm(algorithm) || crit !== undefined)
+    return "Jwt header [alg] is not supported";
+  if (kid !== undefined && typeof kid !== "string") return "Jwt header [kid] field is not a string";
+  const claims = parsePart(payload);
+  if (claims === undefined) return "Jwt payload is an invalid JSON";
+  const registered = readClaims(claims);
+  if (typeof registered === "string") return registered;
+  return { text, algorithm, keyId: kid || undefined, payload, claims, ...registered };
+}
+
+const isText = (value: unknown): boolean => value === undefined || typeof value === "string";
+const isTime = (value: unknown): boolean =>
+  value === undefined || (typeof value === "number" && value >= 0);
+
+/** RFC 7519 4.1. */
+function readClaims(claims: Claims) {
+  const { iss, sub, aud = [], exp, nbf } = claims;
+  const audiences: readonly unknown[] = Array.isArray(aud) ? aud : [aud];
+  const wrong = [
+    ...(isText(iss) ? [] : ["iss"]),
+    ...(isText(sub) ? [] : ["sub"]),
+    ...(isTime(exp) ? [] : ["exp"]),
+    ...(isTime(nbf) ? [] : ["nbf"]),
+    ...(audiences.every((one) => typeof one === "string") ? [] : ["aud"]),
+  ];
+  if (wrong.length > 0) return `Jwt payload [${wrong[0]}] field is of a wrong type`;
+  return {
+    issuer: typeof iss === "string" ? iss : undefined,
+    audiences: audiences.map(String),
+    notBeforeMs: Number(nbf ?? 0) * 1_000,
+    expiresMs: exp === undefined ? Number.POSITIVE_INFINITY : Number(exp) * 1_000,
+  };
+}
+
+const decoder = new TextDecoder("utf-8", { fatal: true });
+
+function parsePart(text: string): Mapping | undefined {
+  try {
+    const latin1 = atob(text.replaceAll("-", "+").replaceAll("_", "/"));
+    const value: unknown = JSON.parse(
+      decoder.decode(Uint8Array.from(latin1, (c) => c.charCodeAt(0))),
+    );
+    return isMapping(value) ? value : undefined;
+  } catch {
+    return undefined;
+  }
+}

@@ -1,0 +1,143 @@
+// Whether a token is genuine, by the rules that look where it stood. What can be told without a signature is told at once; only a token that
+// passes all of that costs a verification.
+import { keysFor, type PublicKey } from "../../api/security/jwks.ts";
+import type { EndUser } from "../end-user.ts";
+import { bareAudience, type TokenRule } from "../jwt-rules.ts";
+import type { IssuerKeys, KeyBook } from "./jwks-cache.ts";
+import { type ReadToken, readToken } from "./parse.ts";
+import { fieldBytes, OUTPUT_BYTES_MAX, type OutputField, outputOf } from "./token-output.ts";
+
+export interface VerifiedToken extends EndUser {
+  readonly is: "verified";
+  readonly rule: TokenRule;
+  readonly output: readonly OutputField[];
+  readonly outputBytes: Uint8Array;
+  readonly untilMs: number;
+  readonly keys: IssuerKeys;
+  /** The keys' losses when it was verified: with another number, its own may be gone. */
+  readonly losses: number;
+}
+
+export interface RefusedToken {
+  readonly is: "refused";
+  /** 403: genuine or not, it is for somebody else. 431: its claims are too long to be passed on. */
+  readonly status: 401 | 403 | 431;
+  readonly reason: string;
+  readonly untilMs: number;
+  /** Where a key was missing: it may be there when these have changed. */
+  readonly keys?: IssuerKeys | undefined;
+  readonly changes?: number | undefined;
+}
+
+export type JudgedToken = VerifiedToken | RefusedToken;
+
+/** A token that only its signature can prove. */
+export interface Claimed {
+  readonly is: "claimed";
+  readonly token: ReadToken;
+  readonly rules: readonly TokenRule[];
+}
+
+export interface JudgeDeps {
+  readonly keys: KeyBook;
+  /** Unix milliseconds. */
+  wallMs(): number;
+  /** False for whatever is wrong with it. Never rejects. */
+  verify(token: string, algorithm: string, key: PublicKey): Promise<boolean>;
+}
+
+const FOREVER = Number.POSITIVE_INFINITY;
+/** Clocks differ; Envoy's default. */
+export const CLOCK_SKEW_MS = 60_000;
+/** Keys that are tried for a token that does not name its own. */
+const KEYS_TRIED_MAX = 4;
+/** A missing key is not asked for again by each request. */
+const KEYS_MISSING_MS = 1_000;
+
+const refused = (reason: string, status: RefusedToken["status"] = 401, untilMs = FOREVER) =>
+  ({ is: "refused", status, reason, untilMs }) as const;
+
+/** `rules`: those that look where it stood. */
+export function claimOf(
+  text: string,
+  rules: readonly TokenRule[],
+  wallMs: number,
+): Claimed | RefusedToken {
+  const token = readToken(text);
+  if (typeof token === "string") return refused(token);
+  const ofIssuer = rules.filter(({ issuer }) => issuer === undefined || issuer === token.issuer);
+  if (ofIssuer.length === 0) return refused("Jwt issuer is not configured");
+  if (token.notBeforeMs > wallMs + CLOCK_SKEW_MS)
+    return refused("Jwt not yet valid", 401, token.notBeforeMs - CLOCK_SKEW_MS);
+  if (token.expiresMs + CLOCK_SKEW_MS <= wallMs) return refused("Jwt is expired");
+  const audiences = token.audiences.map(bareAudience);
+  const forUs = ofIssuer.filter(
+    ({ audiences: wanted }) => wanted?.some((one) => audiences.includes(one)) ?? true,
+  );
+  if (forUs.length === 0) return refused("Audiences in Jwt are not allowed", 403);
+  return { is: "claimed", token, rules: forUs };
+}
+
+export async function judge({ token, rules }: Claimed, deps: JudgeDeps): Promise<JudgedToken> {
+  let failed: RefusedToken | undefined;
+  for (const rule of rules) {
+    const found = await judgeBy(rule, token, deps);
+    if (found.is === "verified") return found;
+    failed ??= found;
+  }
+  return failed ?? refused("Jwt issuer is not configured");
+}
+
+async function judgeBy(rule: TokenRule, token: ReadToken, deps: JudgeDeps): Promise<JudgedToken> {
+  const { keys: book, verify, wallMs } = deps;
+  const keys = book.of(rule.keys);
+  const find = () => keysFor(keys.keys ?? [], token.algorithm, token.keyId);
+  if (find().length === 0) await book.renew(rule.keys);
+  const candidates = find().slice(0, KEYS_TRIED_MAX);
+  const { changes, losses } = keys;
+  if (candidates.length === 0)
+    return {
+      ...refused(
+        keys.keys === undefined
+          ? "Jwks remote fetch is failed"
+          : "Jwks doesn't have key to match kid or alg from Jwt",
+        401,
+        rule.keys.is === "inline" ? FOREVER : wallMs() + KEYS_MISSING_MS,
+      ),
+      keys,
+      changes,
+    };
+  for (const key of candidates) {
+    if (!(await verify(token.text, token.algorithm, key))) continue;
+    // A key went away meanwhile: it may be this one.
+    if (keys.losses !== losses) return judgeBy(rule, token, deps);
+    return accept(rule, token, keys, losses);
+  }
+  return { ...refused("Jwt verification fails"), keys, changes };
+}
+
+function accept(rule: TokenRule, token: ReadToken, keys: IssuerKeys, losses: number): JudgedToken {
+  const output = outputOf(token, rule);
+  const outputBytes = fieldBytes(output);
+  if (outputBytes.length > OUTPUT_BYTES_MAX)
+    return refused("Jwt has more claims than fit into the headers that are asked for", 431);
+  return {
+    is: "verified",
+    claims: inWords(token, rule),
+    rule,
+    output,
+    outputBytes,
+    untilMs: token.expiresMs + CLOCK_SKEW_MS,
+    keys,
+    losses,
+  };
+}
+
+/** Claims of several words become lists. */
+function inWords({ claims }: ReadToken, { wordClaims }: TokenRule): EndUser["claims"] {
+  const lists = wordClaims.flatMap((name) => {
+    const value = Object.hasOwn(claims, name) ? claims[name] : undefined;
+    return typeof value === "string" ? [[name, value.split(" ").filter(Boolean)] as const] : [];
+  });
+  return lists.length === 0 ? claims : { ...claims, ...Object.fromEntries(lists) };
+}

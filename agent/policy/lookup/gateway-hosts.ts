@@ -1,0 +1,44 @@
+// The virtual hosts of a gateway's port, as requests are looked up in them.
+import { bareHost, type GatewayHttp, type VirtualHost } from "../gateway-ports.ts";
+import { HostTable } from "./host-table.ts";
+import { RouteIndex } from "./route-index.ts";
+
+/** A virtual host with its routes in order. */
+export interface HostRoutes {
+  readonly wantsHttps: boolean;
+  readonly routes: RouteIndex;
+}
+
+/** Finds the virtual host of a request: that of its name, else of the longest wildcard that holds for it. */
+class VirtualHosts {
+  readonly #byName = new HostTable<HostRoutes>();
+  /** What was asked last: most clients of a gateway want the same host. */
+  #authority: string | undefined;
+  #found: HostRoutes | undefined;
+
+  constructor(hosts: readonly VirtualHost[]) {
+    for (const { names, routes, wantsHttps = false } of hosts) {
+      const host = { wantsHttps, routes: new RouteIndex(routes) };
+      for (const name of names) this.#byName.set(name, host);
+    }
+  }
+
+  /** `authority`: Host or :authority as it was sent, with or without a port. */
+  find(authority: string): HostRoutes | undefined {
+    if (authority !== this.#authority) {
+      this.#found = this.#byName.find(bareHost(authority), itself);
+      this.#authority = authority;
+    }
+    return this.#found;
+  }
+}
+
+const itself = (host: HostRoutes): HostRoutes => host;
+
+const known = new WeakMap<GatewayHttp, VirtualHosts>();
+/** Made once for all clients. */
+export function virtualHostsOf(http: GatewayHttp): VirtualHosts {
+  const hosts = known.get(http) ?? new VirtualHosts(http.hosts);
+  known.set(http, hosts);
+  return hosts;
+}

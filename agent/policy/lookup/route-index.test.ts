@@ -1,0 +1,66 @@
+import { expect, test } from "bun:test";
+import fc from "fast-check";
+import { NO_HEADERS } from "../default-route.ts";
+import type { RequestView } from "../request-view.ts";
+import type { HttpMatch, HttpRoute } from "../routing.ts";
+import { routeIn } from "./match-route.ts";
+import { RouteIndex } from "./route-index.ts";
+
+const request = (path: string): RequestView => ({
+  method: "GET",
+  path,
+  authority: "a",
+  scheme: "http",
+  header: () => undefined,
+});
+const route = (match: HttpMatch, i: number): HttpRoute => ({
+  name: `${i}`,
+  matches: Object.keys(match).length === 0 ? [] : [match],
+  headers: NO_HEADERS,
+  action: { is: "direct", status: 200, body: "" },
+});
+
+const path = fc
+  .array(fc.constantFrom("/", "a", "b", "A", "?", "//", "ab"), { maxLength: 6 })
+  .map((parts) => `/${parts.join("")}`);
+const match = fc.oneof(
+  { weight: 8, arbitrary: fc.record({ is: fc.constantFrom("exact", "prefix"), value: path }) },
+  { weight: 1, arbitrary: fc.constant({ is: "regex", value: "/a.*" }) },
+);
+const matches = fc.oneof(
+  {
+    weight: 20,
+    arbitrary: fc.record({ uri: match, ignoreUriCase: fc.constantFrom(undefined, true) }),
+  },
+  { weight: 1, arbitrary: fc.constant({}) },
+);
+
+test("an index finds the route that looking at one after the other finds", () => {
+  let found = 0;
+  fc.assert(
+    fc.property(
+      fc.array(matches, { minLength: 14, maxLength: 40 }),
+      fc.array(path),
+      (all, paths) => {
+        const routes = all.map((one, i) => route(one as HttpMatch, i));
+        const index = new RouteIndex(routes);
+        for (const one of [...paths, ...paths]) {
+          const wanted = routeIn(routes, request(one));
+          if (wanted !== undefined) found++;
+          expect(index.find(request(one))).toBe(wanted as HttpRoute);
+        }
+      },
+    ),
+    { numRuns: 300 },
+  );
+  expect(found).toBeGreaterThan(500);
+});
+
+test("paths that clients make up do not fill it", () => {
+  const routes = Array.from({ length: 20 }, (_, i) =>
+    route({ uri: { is: "prefix", value: `/${i}/` } }, i),
+  );
+  const index = new RouteIndex(routes);
+  for (let i = 0; i < 5_000; i++) index.find(request(`/made-up-${i}/`));
+  expect(index.find(request("/7/x"))?.name).toBe("7");
+});

@@ -1,0 +1,183 @@
+// The services of a large mesh that stay packed until something asks for them (record 84). A part holds services that refer only to each
+// other, with their clusters and endpoints. Opening it appends these to the lists of a private copy of the snapshot, so no index ever moves.
+import type { Cluster, Endpoint } from "../clusters.ts";
+import { idsAt, idsOf, readRow } from "../packed-table.ts";
+import { hiddenKey, type Service, type Sight, type Snapshot } from "../snapshot.ts";
+
+/** Indices count within the part. */
+export interface Part extends Pick<Snapshot, "services" | "clusters" | "endpoints"> {
+  /** Sight.hides, by the entries of SnapshotParts.viewers. */
+  readonly hides: readonly (readonly [viewer: string, keys: readonly number[]])[];
+}
+
+/** The first label of a host, which all names of a service share; `*` for every wildcard. `host`: lower case. */
+export function labelOf(host: string): string {
+  if (host.startsWith("*")) return "*";
+  const dot = host.indexOf(".");
+  return dot < 0 ? host : host.slice(0, dot);
+}
+
+/** Keys that find a part, besides the labels of its services. */
+export const PART_KEYS = {
+  address: (address: string): string => `at ${address}`,
+  endpoint: (address: string, port: number): string => `at ${address} ${port}`,
+  /** Without an address: behind the gateway of another network. */
+  caller: (identity: string, address = ""): string => `by ${identity} ${address}`,
+  lookup: (name: string): string => `dns ${name}`,
+};
+
+export function keysOf(part: Part): string[] {
+  const keys = placeKeysOf(part);
+  for (const { host, vip4, vip6 } of part.services) {
+    keys.push(labelOf(host));
+    for (const vip of [vip4, vip6]) if (vip !== undefined) keys.push(PART_KEYS.address(vip));
+  }
+  for (const { address, mesh, lookup } of part.endpoints) {
+    if (lookup !== undefined) keys.push(PART_KEYS.lookup(address));
+    if (mesh !== undefined)
+      keys.push(PART_KEYS.caller(mesh.identity, mesh.gateways === undefined ? address : ""));
+  }
+  return keys;
+}
+
+/** For addresses other than virtual ones. */
+function placeKeysOf({ services, endpoints }: Omit<Part, "hides">): string[] {
+  const keys: string[] = [];
+  for (const { addresses = [], ports } of services)
+    for (const address of addresses)
+      keys.push(
+        PART_KEYS.address(address),
+        ...ports.map(({ port }) => PART_KEYS.endpoint(address, port)),
+      );
+  for (const { address, otherAddresses = [], port } of endpoints)
+    for (const one of [address, ...otherAddresses]) keys.push(PART_KEYS.endpoint(one, port));
+  return keys;
+}
+
+export type Renumbering = Record<"service" | "cluster" | "endpoint", (index: number) => number>;
+
+/** A deep copy in which every index into a snapshot's lists is replaced. It knows them by the names of their fields. */
+export function renumbered<T>(value: T, to: Renumbering): T {
+  if (typeof value !== "object" || value === null) return value;
+  if (Array.isArray(value)) return value.map((item) => renumbered(item, to)) as T;
+  const copy = { ...value } as Record<string, unknown>;
+  for (const name in copy) {
+    const field = copy[name];
+    if (typeof field === "number") copy[name] = numberAt(name, field, to);
+    else if (name === "endpoints" && Array.isArray(field)) copy[name] = field.map(to.endpoint);
+    else if (typeof field === "object") copy[name] = renumbered(field, to);
+  }
+  return copy as T;
+}
+
+function numberAt(name: string, number: number, to: Renumbering): number {
+  if (number < 0) return number;
+  if (name === "cluster" || name === "bare") return to.cluster(number);
+  return name === "service" || name === "within" ? to.service(number) : number;
+}
+
+/** Keys that are remembered as opened; clients can make up any number. */
+const ASKED_MAX = 4_096;
+
+export class OpenedSnapshot {
+  /** Its lists grow. Without parts it is the given snapshot itself. */
+  readonly snapshot: Snapshot;
+  readonly #opened = new Set<number>();
+  readonly #asked = new Set<string>();
+
+  constructor(snapshot: Snapshot) {
+    const { parts, host, workloads, services, clusters, endpoints } = snapshot;
+    const own = <T extends Sight>(client: T, at: number): T =>
+      parts?.limited.includes(parts.viewers[at] ?? "") === true
+        ? { ...client, hides: [...(client.hides ?? [])] }
+        : client;
+    this.snapshot =
+      parts === undefined
+        ? snapshot
+        : {
+            ...snapshot,
+            host: own(host, 0),
+            workloads: workloads.map((workload, at) => own(workload, at + 1)),
+            ...{ services: [...services], clusters: [...clusters], endpoints: [...endpoints] },
+          };
+  }
+
+  /** Opens all parts that have the key. True: the lists grew. */
+  open(key: string): boolean {
+    const { parts } = this.snapshot;
+    if (parts === undefined || this.#asked.has(key)) return false;
+    if (this.#asked.size >= ASKED_MAX) this.#asked.clear();
+    this.#asked.add(key);
+    return this.openIds(idsAt(parts.table, key));
+  }
+
+  openIds(ids: readonly number[]): boolean {
+    const { parts } = this.snapshot;
+    const count = this.#opened.size;
+    for (const id of ids) {
+      const part = parts && !this.#opened.has(id) ? readRow<Part>(parts.table, id) : undefined;
+      if (part === undefined) continue;
+      this.#opened.add(id);
+      this.#append(part);
+    }
+    return this.#opened.size > count;
+  }
+
+  #append({ hides, ...part }: Part): void {
+    const { services, clusters, endpoints, host, workloads, parts } = this.snapshot;
+    const [service, cluster, endpoint] = [services.length, clusters.length, endpoints.length];
+    const to: Renumbering = {
+      service: (index) => service + index,
+      cluster: (index) => cluster + index,
+      endpoint: (index) => endpoint + index,
+    };
+    // The constructor made these lists, so they are this object's own.
+    for (const one of part.services) (services as Service[]).push(renumbered(one, to));
+    for (const one of part.clusters) (clusters as Cluster[]).push(renumbered(one, to));
+    for (const one of part.endpoints) (endpoints as Endpoint[]).push(one);
+    for (const [viewer, keys] of hides)
+      [host, ...workloads].forEach((client, at) => {
+        if (parts?.viewers[at] !== viewer) return;
+        for (const key of keys) (client.hides as number[]).push(key + hiddenKey(service, 0));
+      });
+  }
+}
+
+/** With the parts of that key in its lists. */
+export function snapshotWith(snapshot: Snapshot, key: string): Snapshot {
+  const opened = new OpenedSnapshot(snapshot);
+  opened.open(key);
+  return opened.snapshot;
+}
+
+/** With every service in its lists, and without parts. Its cost grows with the mesh. */
+export function wholeSnapshot(snapshot: Snapshot): Snapshot {
+  if (snapshot.parts === undefined) return snapshot;
+  const ids = idsOf(snapshot.parts.table).sort((a, b) => a - b);
+  return snapshotOf(snapshot, ids);
+}
+
+function snapshotOf(snapshot: Snapshot, ids: readonly number[]): Snapshot {
+  const opened = new OpenedSnapshot(snapshot);
+  opened.openIds(ids);
+  const { parts: _, ...plain } = opened.snapshot;
+  return plain;
+}
+
+/** Two versions, each without the parts that have no address and port in common with anything that changed. So the addresses that come and
+ *  go between these two are those that come and go between the whole versions. Undefined: the versions share no parts. */
+export function changedPlaces(
+  before: Snapshot,
+  after: Snapshot,
+): readonly [before: Snapshot, after: Snapshot] | undefined {
+  const [old, now] = [before.parts?.table, after.parts?.table];
+  if (old === undefined || now === undefined || old.dictionary !== now.dictionary) return undefined;
+  const changed = [snapshotOf(before, idsOf(old, now)), snapshotOf(after, idsOf(now, old))];
+  // The redirect lists no plaintext endpoint, and thousands of services may share one.
+  const listed = changed.map(({ services, clusters, endpoints }) => {
+    return { services, clusters, endpoints: endpoints.filter(({ mesh }) => mesh !== undefined) };
+  });
+  const keys = [...new Set(listed.flatMap(placeKeysOf))];
+  const sharing = (table: typeof old): number[] => keys.flatMap((key) => idsAt(table, key));
+  return [snapshotOf(before, sharing(old)), snapshotOf(after, sharing(now))];
+}

@@ -1,0 +1,411 @@
+// The runtime index of a snapshot: what the data path asks it, per connection and per request. Built again at every swap, on
+// every thread, so it indexes only what each connection needs and leaves the rest until it is first asked for.
+
+import { SYSTEM_NAMESPACE } from "../../api/schema/spiffe.ts";
+import { hostLabel, parseServerName } from "../../api/session/mesh-wire.ts";
+import { isLoopback } from "../../base/net/ip-text.ts";
+import { placeText } from "../../base/net/listen-address.ts";
+import { addressesOf, type Endpoint } from "../clusters.ts";
+import { defaultHttpRoute, defaultTcpRoute } from "../default-route.ts";
+import { wireName } from "../match/hosts.ts";
+import type { Labels } from "../match/labels.ts";
+import { labelsHold } from "../match/labels.ts";
+import type { HttpRoute, TcpRoute } from "../routing.ts";
+import type { InboundPort, PortView, Service, ServicePort, Snapshot } from "../snapshot.ts";
+import { ContainerNetworks } from "./container-networks.ts";
+import { portOf, type ServiceAt, ServiceNames } from "./service-names.ts";
+import { labelOf, OpenedSnapshot, PART_KEYS } from "./snapshot-parts.ts";
+
+/** A local workload's port. */
+export interface InboundAt {
+  /** Index into Snapshot.workloads. */
+  readonly workload: number;
+  readonly port: InboundPort;
+  /** Index into Snapshot.services: what it was called as; for plaintext the first service the port backs. */
+  readonly service: number | undefined;
+  /** Its host, where the caller's agent said which one was called. */
+  readonly told?: string | undefined;
+}
+
+interface Client {
+  readonly name?: string;
+  readonly namespace: string;
+  readonly labels: Labels;
+}
+const NO_WORKLOAD: Client = { namespace: SYSTEM_NAMESPACE, labels: {} };
+
+type RoutesOf<R> = Map<ServicePort, readonly R[]>;
+
+export class Tables {
+  /** Its lists grow when a question opens a part (snapshot-parts.ts). Every index that Tables returns is valid in them. */
+  readonly snapshot: Snapshot;
+  /** Undefined: the snapshot has no parts. */
+  readonly #opened: OpenedSnapshot | undefined;
+  readonly #named: ServiceNames;
+  readonly #serviceByAddress = new Map<string, number>();
+  /** A list only where an address has several: thousands of lists of one would cost more than all the rest. */
+  readonly #endpointsByAddress = new Map<string, number | number[]>();
+  readonly #listenerPorts = new Set<number>();
+  readonly #inboundByPort = new Map<number, InboundAt[]>();
+  readonly #udpInboundByPort = new Map<number, InboundAt[]>();
+  readonly #taken: ReadonlySet<string>;
+  #clusterByEndpoint: Int32Array | undefined;
+  readonly #inboundByName = new Map<string, InboundAt | "unknown">();
+  /** Which workload a container of this host is. */
+  readonly containers: ContainerNetworks;
+  /** By workload index + 1; 0 is the process of no workload. */
+  readonly #httpRoutes: RoutesOf<HttpRoute>[] = [];
+  readonly #tcpRoutes: RoutesOf<TcpRoute>[] = [];
+  readonly #tlsRoutes: RoutesOf<TcpRoute>[] = [];
+
+  constructor(given: Snapshot) {
+    this.#opened = given.parts && new OpenedSnapshot(given);
+    const snapshot = this.#opened?.snapshot ?? given;
+    this.snapshot = snapshot;
+    this.#named = new ServiceNames(snapshot, (name) => this.openHost(name));
+    this.#taken = new Set(snapshot.host.taken);
+    this.#indexServices(0);
+    this.#indexEndpoints(0);
+    this.#indexWorkloads();
+    this.containers = new ContainerNetworks(snapshot.workloads);
+  }
+
+  /** Brings the services that may have this name into the snapshot's lists. `name`: lower case. */
+  openHost(name: string): void {
+    if (this.#opened !== undefined) this.#open(labelOf(name));
+  }
+
+  /** The same for the service of a cluster, by the cluster's name. */
+  openCluster(name: string): void {
+    this.openHost(name.slice(name.lastIndexOf("|") + 1).replace(/:.*/, ""));
+  }
+
+  #open(key: string): void {
+    const { services, endpoints } = this.snapshot;
+    const [service, endpoint] = [services.length, endpoints.length];
+    if (this.#opened?.open(key) !== true) return;
+    this.#indexServices(service);
+    this.#indexEndpoints(endpoint);
+    this.#clusterByEndpoint = undefined;
+  }
+
+  /** The endpoint that has this identity, at this address or behind a gateway of another network. */
+  callerAt(identity: string, address: string): Endpoint | undefined {
+    const { endpoints } = this.snapshot;
+    const isCaller = ({ address: at, mesh }: Endpoint): boolean =>
+      mesh?.identity === identity && (at === address || mesh.gateways !== undefined);
+    if (this.#opened === undefined) return endpoints.find(isCaller);
+    this.#open(PART_KEYS.caller(identity, address));
+    this.#open(PART_KEYS.caller(identity));
+    const found = [...endpoints.keys()].filter((at) => isCaller(endpoints[at] as Endpoint));
+    return endpoints[this.#firstOf(found) ?? -1];
+  }
+
+  /** The one that a whole compile lists first, whichever part was opened first: it lists the endpoints of whole services by their hosts, then
+   *  those that only routes need. */
+  #firstOf(endpoints: readonly number[]): number | undefined {
+    if (endpoints.length < 2) return endpoints[0];
+    const { services, clusters } = this.snapshot;
+    const rankOf = (endpoint: number): string => {
+      const at = this.clusterOfEndpoint(endpoint) ?? -1;
+      const { host, within, ports = [] } = services[clusters[at]?.service ?? -1] ?? {};
+      const pass = !ports.some(({ cluster }) => cluster === at) ? 2 : within === undefined ? 0 : 1;
+      return pass === 1 ? "1" : `${pass}${host}`;
+    };
+    return endpoints.reduce((first, other) => (rankOf(other) < rankOf(first) ? other : first));
+  }
+
+  #serviceAt(address: string): number | undefined {
+    if (this.#opened !== undefined) this.#open(PART_KEYS.address(address));
+    return this.#serviceByAddress.get(address);
+  }
+
+  #endpointsAt(address: string, port: number): number | readonly number[] | undefined {
+    if (this.#opened !== undefined) this.#open(PART_KEYS.endpoint(address, port));
+    return this.#endpointsByAddress.get(address);
+  }
+
+  /** By virtual IP, either family, in the text form the kernel's address is shown in. */
+  serviceAt(address: string, port: number): ServiceAt | undefined {
+    const service = this.#serviceAt(address);
+    return service === undefined ? undefined : portOf(this.snapshot, service, port, false);
+  }
+
+  /** The same for datagrams. */
+  udpServiceAt(address: string, port: number): ServiceAt | undefined {
+    const service = this.#serviceAt(address);
+    return service === undefined ? undefined : portOf(this.snapshot, service, port, true);
+  }
+
+  /** Index into Snapshot.endpoints: a known mesh endpoint dialled by its address; loopback and this host's own addresses count
+   *  for the ports of local workloads. */
+  endpointAt(address: string, port: number): number | undefined {
+    return this.#endpointAt(address, port, false);
+  }
+
+  /** The same for datagrams. */
+  udpEndpointAt(address: string, port: number): number | undefined {
+    return this.#endpointAt(address, port, true);
+  }
+
+  #endpointAt(address: string, port: number, isUdp: boolean): number | undefined {
+    if (this.#isTaken(address, port, isUdp)) return undefined;
+    const there = this.#endpointsAt(address, port);
+    const found = there === undefined ? undefined : this.#withPort(there, port, isUdp);
+    if (found !== undefined) return found;
+    const isLocal = isLoopback(address) || this.snapshot.host.addresses.includes(address);
+    return isLocal ? this.#localEndpointAt(port, isUdp) : undefined;
+  }
+
+  /** Index into Snapshot.clusters: whose limits a direct dial of this endpoint counts against. The first that has it, and that is
+   *  the cluster of a whole service rather than of a subset. */
+  clusterOfEndpoint(endpoint: number): number | undefined {
+    this.#clusterByEndpoint ??= this.#indexClusters();
+    const cluster = this.#clusterByEndpoint[endpoint] ?? -1;
+    return cluster < 0 ? undefined : cluster;
+  }
+
+  /** All that endpointAt() could mean: several services may be at one address. */
+  endpointsAt(address: string, port: number): readonly number[] {
+    const there = [this.#endpointsAt(address, port) ?? []].flat();
+    return there.filter((index) => this.#withPort(index, port, false) !== undefined);
+  }
+
+  /** See ServiceNames. */
+  serviceAround(address: string, port: number): ServiceAt | undefined {
+    return this.#named.around(address, port);
+  }
+  serviceByHost(authority: string, port: number): ServiceAt | undefined {
+    return this.#named.byHost(authority, port);
+  }
+  serviceByServerName(serverName: string, port: number): ServiceAt | undefined {
+    return this.#named.byServerName(serverName, port);
+  }
+  resolveName(name: string): Service | "not_ours" {
+    return this.#named.resolve(name);
+  }
+
+  /** Plaintext to a declared app port. Which of the host's addresses was dialled matters between workloads that share a port number, and
+   *  where another program listens. */
+  inboundAt(address: string, port: number): InboundAt | undefined {
+    if (this.#isTaken(address, port, false)) return undefined;
+    return atAddress(this.#inboundByPort.get(port), address);
+  }
+
+  /** The same for datagrams. */
+  udpInboundAt(address: string, port: number): InboundAt | undefined {
+    if (this.#isTaken(address, port, true)) return undefined;
+    return atAddress(this.#udpInboundByPort.get(port), address);
+  }
+
+  #isTaken(address: string, port: number, isUdp: boolean): boolean {
+    return this.#taken.size > 0 && this.#taken.has(placeText(address, port, isUdp));
+  }
+
+  /** By SNI on the mesh port; undefined: not a declared port of a workload here. */
+  inboundByServerName(serverName: string): InboundAt | undefined {
+    const known = this.#inboundByName.get(serverName);
+    if (known !== undefined) return known === "unknown" ? undefined : known;
+    const found = this.#findByServerName(serverName, false);
+    // Only names that exist are kept, so strangers cannot fill the map.
+    if (found !== undefined) this.#inboundByName.set(serverName, found);
+    return found;
+  }
+
+  /** The same for datagrams; asked once a session. */
+  udpInboundByServerName(serverName: string): InboundAt | undefined {
+    return this.#findByServerName(serverName, true);
+  }
+
+  /** Is this the outbound listener of a local workload? Its connections are loops or borrowed identities. */
+  isListenerPort(port: number): boolean {
+    return this.#listenerPorts.has(port);
+  }
+
+  /** The routes of a service port that can apply to this workload, in order. A VirtualService that has nothing to say to it
+   *  leaves the default route, as in Istio. */
+  httpRoutesFor(workload: number | undefined, port: ServicePort): readonly HttpRoute[] {
+    if (port.inNamespace === undefined && port.httpRoutes[0]?.matches.length === 0)
+      return port.httpRoutes;
+    const cache = cacheOf(this.#httpRoutes, workload);
+    let routes = cache.get(port);
+    if (routes === undefined) {
+      const client = this.#client(workload);
+      const view = viewFor(port, client);
+      routes = view.httpRoutes.filter((route) => canApply(route.matches, client));
+      if (routes.length === 0 && port.protocol !== "tcp" && port.protocol !== "udp")
+        routes = [defaultHttpRoute(view.cluster)];
+      cache.set(port, routes);
+    }
+    return routes;
+  }
+
+  tcpRoutesFor(workload: number | undefined, port: ServicePort): readonly TcpRoute[] {
+    if (port.inNamespace === undefined && port.tcpRoutes[0]?.matches.length === 0)
+      return port.tcpRoutes;
+    const cache = cacheOf(this.#tcpRoutes, workload);
+    let routes = cache.get(port);
+    if (routes === undefined) {
+      const client = this.#client(workload);
+      const view = viewFor(port, client);
+      routes = view.tcpRoutes.filter((route) => canApply(route.matches, client));
+      if (routes.length === 0) routes = [defaultTcpRoute(view.cluster)];
+      cache.set(port, routes);
+    }
+    return routes;
+  }
+
+  /** Of a port of TLS; none: nothing hangs on the ClientHello. */
+  tlsRoutesFor(workload: number | undefined, port: ServicePort): readonly TcpRoute[] {
+    if (port.tlsRoutes === undefined && port.inNamespace === undefined) return NO_ROUTES;
+    const cache = cacheOf(this.#tlsRoutes, workload);
+    let routes = cache.get(port);
+    if (routes === undefined) {
+      const client = this.#client(workload);
+      const { tlsRoutes = NO_ROUTES } = viewFor(port, client);
+      routes = tlsRoutes.filter((route) => canApply(route.matches, client));
+      cache.set(port, routes);
+    }
+    return routes;
+  }
+
+  /** Index into Snapshot.clusters: the whole service at this port, as this workload is to see it. */
+  clusterFor(workload: number | undefined, port: ServicePort): number {
+    return port.inNamespace === undefined
+      ? port.cluster
+      : viewFor(port, this.#client(workload)).cluster;
+  }
+
+  #client(workload: number | undefined): Client {
+    return (workload === undefined ? undefined : this.snapshot.workloads[workload]) ?? NO_WORKLOAD;
+  }
+
+  #localEndpointAt(port: number, isUdp: boolean): number | undefined {
+    if (!(isUdp ? this.#udpInboundByPort : this.#inboundByPort).has(port)) return undefined;
+    for (const address of this.snapshot.host.addresses) {
+      const found = this.#withPort(this.#endpointsAt(address, port) ?? [], port, isUdp);
+      if (found !== undefined) return found;
+    }
+    return undefined;
+  }
+
+  #withPort(there: number | readonly number[], port: number, isUdp: boolean): number | undefined {
+    const { endpoints } = this.snapshot;
+    const isThere = (index: number): boolean =>
+      endpoints[index]?.port === port && (endpoints[index]?.isUdp === true) === isUdp;
+    if (typeof there === "number") return isThere(there) ? there : undefined;
+    if (this.#opened !== undefined) return this.#firstOf(there.filter(isThere));
+    for (const index of there) if (isThere(index)) return index;
+    return undefined;
+  }
+
+  #findByServerName(serverName: string, isUdp: boolean): InboundAt | undefined {
+    const name = parseServerName(serverName);
+    const { workloads, services, host } = this.snapshot;
+    if (name === undefined || (name.host ?? hostLabel(host.name)) !== hostLabel(host.name))
+      return undefined;
+    const workload = workloads.findIndex(
+      (w) => w.name === name.workload && w.namespace === name.namespace,
+    );
+    const port = workloads[workload]?.ports.find(
+      (p) => p.appPort === name.port && (p.protocol === "udp") === isUdp,
+    );
+    const meant = port?.services.filter(({ service }) => {
+      const found = services[service];
+      return found !== undefined && wireName(found) === name.service;
+    });
+    const [target] = meant ?? [];
+    if (port === undefined || target === undefined) return undefined;
+    // Hosts with dots and dashes can have one name on the wire: then any of them may be meant.
+    const told = meant?.length === 1 ? services[target.service]?.host : undefined;
+    return { workload, port, service: target.service, told };
+  }
+
+  /** Of several services at one address the last holds; a whole compile lists them by their hosts. */
+  #indexServices(from: number): void {
+    const { services } = this.snapshot;
+    for (let i = from; i < services.length; i++) {
+      const { host, vip4, vip6, addresses = [] } = services[i] as Service;
+      for (const address of [vip4, vip6, ...addresses]) {
+        if (address === undefined) continue;
+        const rival = this.#opened && services[this.#serviceByAddress.get(address) ?? -1];
+        if (rival === undefined || rival.host <= host) this.#serviceByAddress.set(address, i);
+      }
+    }
+  }
+
+  #indexEndpoints(from: number): void {
+    const { endpoints, host } = this.snapshot;
+    for (let i = from; i < endpoints.length; i++)
+      for (const address of addressesOf(endpoints[i] as Endpoint, host)) {
+        const there = this.#endpointsByAddress.get(address);
+        if (there === undefined) this.#endpointsByAddress.set(address, i);
+        else if (typeof there === "number") this.#endpointsByAddress.set(address, [there, i]);
+        else there.push(i);
+      }
+  }
+
+  #indexWorkloads(): void {
+    this.snapshot.workloads.forEach(({ outboundPort, ports }, workload) => {
+      this.#listenerPorts.add(outboundPort);
+      for (const port of ports) {
+        const at: InboundAt = { workload, port, service: port.services[0]?.service };
+        const byPort = port.protocol === "udp" ? this.#udpInboundByPort : this.#inboundByPort;
+        const there = byPort.get(port.appPort);
+        if (there === undefined) byPort.set(port.appPort, [at]);
+        else there.push(at);
+      }
+    });
+  }
+
+  #indexClusters(): Int32Array {
+    const { clusters, endpoints } = this.snapshot;
+    const byEndpoint = new Int32Array(endpoints.length).fill(-1);
+    for (const wantsSubset of [false, true]) {
+      clusters.forEach((cluster, i) => {
+        if ((cluster.subset !== undefined) !== wantsSubset) return;
+        for (const endpoint of cluster.endpoints)
+          if (byEndpoint[endpoint] === -1) byEndpoint[endpoint] = i;
+      });
+    }
+    return byEndpoint;
+  }
+}
+
+const NO_ROUTES: readonly TcpRoute[] = [];
+
+const atAddress = (
+  there: readonly InboundAt[] | undefined,
+  address: string,
+): InboundAt | undefined => there?.find((at) => at.port.appAddress === address) ?? there?.[0];
+
+function cacheOf<R>(caches: RoutesOf<R>[], workload: number | undefined): RoutesOf<R> {
+  const at = workload === undefined ? 0 : workload + 1;
+  let cache = caches[at];
+  if (cache === undefined) {
+    cache = new Map();
+    caches[at] = cache;
+  }
+  return cache;
+}
+
+/** A namespace may be called `constructor`. */
+function viewFor(port: ServicePort, { name, namespace }: Client): PortView {
+  const { inNamespace: views } = port;
+  if (views === undefined) return port;
+  const own = [`${namespace}/${name}`, namespace].find((client) => Object.hasOwn(views, client));
+  return (own === undefined ? port : views[own]) ?? port;
+}
+
+type SourceMatch = {
+  readonly sourceLabels?: Labels | undefined;
+  readonly sourceNamespace?: string | undefined;
+};
+
+const canApply = (matches: readonly SourceMatch[], client: Client): boolean =>
+  matches.length === 0 ||
+  matches.some(
+    ({ sourceLabels, sourceNamespace }) =>
+      (sourceNamespace === undefined || sourceNamespace === client.namespace) &&
+      (sourceLabels === undefined || labelsHold(sourceLabels, client.labels)),
+  );

@@ -1,0 +1,144 @@
+// Names of services: what a host in a rule means, what DNS answers to, and what a service is called on the mesh wire.
+import { isPublicTopLevel } from "./public-top-level.ts";
+
+interface Named {
+  readonly host: string;
+  readonly name: string;
+  readonly namespace: string;
+  /** As CatalogService has it. */
+  readonly isFound?: true | undefined;
+  readonly isForeign?: true | undefined;
+}
+
+export const meshHost = (name: string, namespace: string): string => `${name}.${namespace}.mesh`;
+
+const LABEL = /^[a-z0-9-]{1,63}$/;
+
+/** The service's part of the SNI (agent/api/session/mesh-wire.ts). A ServiceEntry's host has dots, which become dashes. */
+export const wireName = ({ name, host }: Pick<Named, "name" | "host">): string =>
+  LABEL.test(name)
+    ? name
+    : host
+        .toLowerCase()
+        .replace(/[^a-z0-9-]/g, "-")
+        .slice(0, 63);
+
+export const isMeshHost = ({ host, name, namespace }: Named): boolean =>
+  host === meshHost(name, namespace);
+
+/** Namespaces whose services a bare name means, first come first served: `default`, then the others by name. */
+const byPrecedence = (namespaces: Iterable<string>): string[] =>
+  [...new Set(namespaces)].sort((a, b) => {
+    if (a === "default" || b === "default") return a === b ? 0 : a === "default" ? -1 : 1;
+    return a < b ? -1 : 1;
+  });
+
+/** All DNS names of each service, canonical first. Bare names mean services of namespaces that run here; `NAME.service.consul`
+ *  has no namespace either, and means those first, then any. A source takes no name from a service that is declared here. */
+export function dnsNames(
+  services: readonly Named[],
+  localNamespaces: Iterable<string>,
+): readonly (readonly string[])[] {
+  const local = byPrecedence(["default", ...localNamespaces]);
+  const all = byPrecedence(services.map((s) => s.namespace));
+  const others = all.filter((namespace) => !local.includes(namespace));
+  const rank = new Map([...local, ...others].map((namespace, i) => [namespace, i]));
+  const rankOf = ({ namespace, isFound }: Named): number => {
+    const place = rank.get(namespace) ?? rank.size;
+    if (isFound !== true) return place;
+    // A source's service ranks behind all declared ones of the local namespaces, or of the others.
+    return place < local.length ? local.length - 1 / (place + 2) : rank.size + place;
+  };
+  const firstOf = (some: readonly Named[]): ReadonlyMap<string, Named> => {
+    const found = new Map<string, Named>();
+    for (const service of some) {
+      const known = found.get(service.name);
+      if (known === undefined || rankOf(service) < rankOf(known)) found.set(service.name, service);
+    }
+    return found;
+  };
+  const aliased = services.filter((one) => isMeshHost(one) && !isPublicTopLevel(one.namespace));
+  const [first, inConsul] = [firstOf(aliased), firstOf(withConsulName(aliased))];
+  const hosts = new Set(services.map((s) => s.host));
+  return services.map((service) => {
+    const { host, name, namespace } = service;
+    if (!isMeshHost(service) || isPublicTopLevel(namespace)) return [host];
+    const names = [host, `${name}.${namespace}`, `${host.slice(0, -4)}svc.cluster.local`];
+    if (inConsul.get(name) === service) names.push(`${name}.service.consul`);
+    if (first.get(name) === service && rankOf(service) < local.length) names.push(name);
+    // A ServiceEntry may spell out what would be an alias of ours: what is written wins.
+    return names.filter((alias) => alias === host || !hosts.has(alias));
+  });
+}
+
+/** The services that `NAME.service.consul` can mean. A task's author must not take that name from a declared service of any namespace. */
+function withConsulName(services: readonly Named[]): readonly Named[] {
+  const held = new Set(services.flatMap(({ name, isForeign }) => (isForeign ? [] : name)));
+  return services.filter(({ name, isForeign }) => !(isForeign && held.has(name)));
+}
+
+/** What hosts in rules mean. */
+export class HostBook {
+  readonly #byHost: ReadonlyMap<string, number>;
+  readonly #namespacesOf = new Map<string, string[]>();
+  /** Hosts that only a source knows. */
+  readonly #found: ReadonlySet<string>;
+
+  constructor(services: readonly Named[]) {
+    this.#byHost = new Map(services.map(({ host }, i) => [host, i]));
+    this.#found = new Set(services.flatMap(({ host, isFound }) => (isFound ? host : [])));
+    for (const service of withConsulName(services.filter(isMeshHost))) {
+      const known = this.#namespacesOf.get(service.name);
+      if (known === undefined) this.#namespacesOf.set(service.name, [service.namespace]);
+      else known.push(service.namespace);
+    }
+  }
+
+  /** Index of the service that a rule of this namespace means by the host. */
+  find(host: string, namespace: string): number | undefined {
+    return this.#byHost.get(this.resolve(host, namespace));
+  }
+
+  /** The canonical host, whether or not there is such a service. Short names are of the rule's own namespace, as in Istio;
+   *  wildcards keep their `*`. */
+  resolve(written: string, namespace: string): string {
+    const host = written.toLowerCase().replace(/\.$/, "");
+    if (!host.includes(".") && host !== "*") {
+      const own = meshHost(host, namespace);
+      // A ServiceEntry of that short name comes before a source's service, as in DNS.
+      const isDeclared = this.#byHost.has(own) && !this.#found.has(own);
+      return !isDeclared && this.#byHost.has(host) ? host : own;
+    }
+    if (this.#byHost.has(host)) return host;
+    const cluster = /^(.+)\.svc(?:\.cluster\.local)?$/.exec(host);
+    if (cluster !== null) return `${cluster[1]}.mesh`;
+    const consul = /^([^.]+)\.service\.consul$/.exec(host);
+    if (consul !== null) return this.#consulHost(consul[1] ?? "", namespace);
+    return this.#byHost.has(`${host}.mesh`) ? `${host}.mesh` : host;
+  }
+
+  #consulHost(name: string, namespace: string): string {
+    const known = this.#namespacesOf.get(name) ?? [];
+    const found = known.includes(namespace) ? namespace : byPrecedence(known)[0];
+    return meshHost(name, found ?? namespace);
+  }
+}
+
+/** A name that resolvers can be asked for, of those that a wildcard holds for. */
+export const isNameBelow = (pattern: string, name: string): boolean =>
+  wildcardHolds(pattern, name) &&
+  name.length <= 253 &&
+  name.split(".").every((label) => /^[a-z0-9_-]{1,63}$/.test(label));
+
+/** `*.default.mesh`, `*-dev.org` and `*` hold for every longer host that ends so. Both sides canonical; `host` may be a wildcard itself. */
+export const wildcardHolds = (pattern: string, host: string): boolean =>
+  pattern === "*" ||
+  (pattern.startsWith("*") && host.length >= pattern.length && host.endsWith(pattern.slice(1)));
+
+/** As policies compare hosts, or patterns of them: lower case, and without the dot that ends a full name, as routes read it. Its port stays. */
+export function comparedHost(text: string): string {
+  const lower = text.toLowerCase();
+  if (lower.endsWith(".")) return lower.slice(0, -1);
+  const dot = lower.indexOf(".:");
+  return dot < 0 ? lower : lower.slice(0, dot) + lower.slice(dot + 1);
+}

@@ -1,0 +1,76 @@
+// Requests to local apps that speak HTTP/2: a Network whose dials to such an app are lanes of few connections to it.
+import {
+  type CloseReason,
+  type DialTarget,
+  IGNORE,
+  type Network,
+  type Scratch,
+  type Stream,
+  type StreamHandler,
+} from "../../../base/net/net.ts";
+import type { Http2Deps } from "../thread-state.ts";
+import { ClientPool } from "./client-pool.ts";
+
+/** `idleMs`: a request that was cut short takes its lane with it. */
+const POOL = { lanesPerConnection: 100, connectionsMax: 8, idleMs: 1_000 };
+
+export class AppConnections implements Network {
+  readonly scratch: Scratch;
+  readonly #network: Network;
+  readonly #pool: ClientPool;
+
+  constructor(network: Network, deps: Http2Deps) {
+    this.#network = network;
+    this.#pool = new ClientPool(POOL, deps);
+    this.scratch = network.scratch;
+  }
+
+  dial(target: DialTarget, handler: StreamHandler): Stream {
+    if (target.is !== "plain" || target.speaks !== "http2")
+      return this.#network.dial(target, handler);
+    const { address, port, from, tls, http2, greeting } = target;
+    const terms = tls === undefined && http2 === undefined ? "" : JSON.stringify([tls, http2]);
+    return this.#pool
+      .connectionFor(
+        `${address} ${port} ${from} ${terms}${greeting === undefined ? "" : ` ${greeting}`}`,
+        (connection) =>
+          this.#network.dial(
+            target,
+            greeting === undefined || tls !== undefined
+              ? connection
+              : new Greeted(greeting, connection),
+          ),
+        http2,
+      )
+      .dial(handler);
+  }
+}
+
+/** Says something before a connection's own first bytes. A socket that has just connected has room for it. */
+class Greeted implements StreamHandler {
+  readonly #greeting: Uint8Array;
+  readonly #next: StreamHandler;
+  readonly onData = IGNORE.onData;
+  readonly onWritable = IGNORE.onWritable;
+  readonly onEnd = IGNORE.onEnd;
+
+  constructor(greeting: Uint8Array, next: StreamHandler) {
+    this.#greeting = greeting;
+    this.#next = next;
+  }
+
+  onOpen(stream: Stream): void {
+    const { length } = this.#greeting;
+    if (stream.write(this.#greeting, 0, length) === length) {
+      stream.handler = this.#next;
+      this.#next.onOpen(stream);
+    } else {
+      stream.reset();
+      this.#next.onClose(stream, { is: "connect_failed", code: "EPIPE" });
+    }
+  }
+
+  onClose(stream: Stream, reason: CloseReason): void {
+    this.#next.onClose(stream, reason);
+  }
+}

@@ -1,0 +1,235 @@
+// One connection of a link: data frames, with control frames between them. It ends only after the peer has read everything, because a
+// control frame that meets a closed socket causes a reset, and a reset destroys unread bytes.
+//
+//   open --finish()--> finishing: sends the rest, ends its direction, waits for the peer's end --> closed
+import { concat } from "../../../base/bytes.ts";
+import type { CloseReason, Stream, StreamHandler } from "../../../base/net/net.ts";
+import { CONTROL, type Control, type ControlKind, writeControl } from "./control-frame.ts";
+import { HEADER_BYTES, OpaqueFrameReader, OpaqueFrameWriter } from "./data-frame.ts";
+
+export interface WireEvents {
+  /** Comes before the other events of the same bytes. */
+  onBytes?(): void;
+  onPayload(bytes: Uint8Array, start: number, end: number): void;
+  onEndFrame(): void;
+  onControl(control: Control): void;
+  onRoom(): void;
+  /** `code`: an errno name. Undefined: the connection ended in order, and may still take bytes. */
+  onBreak(code: string | undefined): void;
+}
+
+export interface WireDeps {
+  stage(): Uint8Array;
+  /** Calls expire() after `limitMs`, unless onFinished() comes first. */
+  onFinishing(wire: Wire, limitMs: number): void;
+  onFinished(wire: Wire): void;
+}
+
+/** How long a peer may take to read the rest. */
+const FINISH_MS = 30_000;
+const ABORT_MS = 1_000;
+const END = 0;
+const END_FRAME = new Uint8Array(HEADER_BYTES);
+
+export class Wire implements StreamHandler {
+  events: WireEvents;
+  readonly inner: Stream;
+  readonly #deps: WireDeps;
+  readonly #reader = new OpaqueFrameReader(true);
+  readonly #writer = new OpaqueFrameWriter();
+  #state: "open" | "finishing" | "aborting" | "closed" = "open";
+  /** Offered to the connection, which wants the same bytes again. */
+  #out: Uint8Array | undefined;
+  /** Frames that wait, one of each kind: a peer that does not read cannot make this grow. */
+  #due: Map<number, Uint8Array> | undefined;
+  #hasPeerEnded = false;
+  /** Our direction has ended: frames are dropped. */
+  isMute = false;
+  isPaused = false;
+
+  // What the two ends have told each other on this connection.
+  /** False on a resumed connection until the end that dialled has confirmed it. */
+  isSettled = true;
+  isStopped = false;
+  hasToldStop = false;
+  /** The connection is read although the link's owner takes nothing. */
+  readsAhead = false;
+  hasToldId = false;
+  hasToldKept = false;
+  isPeerKept = false;
+  isPausing = false;
+  hasPeerPaused = false;
+
+  /** `preface`: bytes that go out before the first frame. */
+  constructor(inner: Stream, events: WireEvents, deps: WireDeps, preface?: Uint8Array) {
+    this.inner = inner;
+    this.events = events;
+    this.#deps = deps;
+    this.#out = preface;
+    inner.handler = this;
+    this.#flush();
+  }
+
+  get isOpen(): boolean {
+    return this.#state === "open";
+  }
+  get isWritingFrame(): boolean {
+    return this.#writer.isInFrame;
+  }
+  /** The peer has sent bytes that did not arrive. */
+  get isMissingBytes(): boolean {
+    return this.#reader.isInFrame || this.isPaused;
+  }
+  get isFlushed(): boolean {
+    return this.#out === undefined && this.#due === undefined;
+  }
+
+  /** As Stream.write(). A stopped or pausing wire takes only the rest of a frame that has begun. */
+  write(bytes: Uint8Array, start: number, end: number): number {
+    const { inner } = this;
+    const { stage } = this.#deps;
+    const mayBegin = !this.isStopped && !this.isPausing;
+    if (mayBegin && this.isFlushed) return this.#writer.write(inner, bytes, start, end, stage);
+    const frameEnd = Math.min(end, start + this.#writer.frameBytesLeft);
+    const taken = this.#writer.write(inner, bytes, start, frameEnd, stage);
+    if (!this.#flush() || !mayBegin || start + taken < frameEnd) return taken;
+    return taken + this.#writer.write(inner, bytes, frameEnd, end, stage);
+  }
+
+  send(kind: ControlKind, body?: Uint8Array): void {
+    this.#queue(kind === CONTROL.go ? CONTROL.stop : kind, writeControl(kind, body));
+  }
+
+  sendEnd(): void {
+    this.#queue(END, END_FRAME);
+  }
+
+  #queue(slot: number, frame: Uint8Array): void {
+    if (this.#state !== "open" || this.isMute) return;
+    if (this.isFlushed && !this.#writer.isInFrame) this.#out = frame;
+    else this.#due = (this.#due ?? new Map()).set(slot, frame);
+    this.#flush();
+  }
+
+  /** True: no frame waits. */
+  #flush(): boolean {
+    while (!this.isFlushed) {
+      if (this.#writer.isInFrame) return false;
+      if (this.#out === undefined) {
+        this.#out = concat([...(this.#due?.values() ?? [])]);
+        this.#due = undefined;
+      }
+      const out = this.#out;
+      const taken = this.inner.write(out, 0, out.length);
+      this.#out = taken < out.length ? out.subarray(taken) : undefined;
+      if (this.#out !== undefined) return false;
+    }
+    return true;
+  }
+
+  pause(): void {
+    this.isPaused = true;
+    this.inner.pause();
+  }
+
+  resume(): void {
+    this.isPaused = false;
+    this.inner.resume();
+  }
+
+  /** No event follows. */
+  finish(): void {
+    this.#linger("finishing", FINISH_MS);
+  }
+
+  /** Tells the peer not to wait for a resumption, where the connection still takes a frame. No event follows. */
+  abort(): void {
+    this.send(CONTROL.abort);
+    if (this.isFlushed && !this.isMute) this.#linger("aborting", ABORT_MS);
+    else this.reset();
+  }
+
+  #linger(state: "finishing" | "aborting", limitMs: number): void {
+    if (this.#state !== "open") return;
+    this.#state = state;
+    this.resume();
+    this.#finishOn();
+    if (this.#state === state) this.#deps.onFinishing(this, limitMs);
+  }
+
+  #finishOn(): void {
+    if (!this.#flush()) return;
+    if (this.#hasPeerEnded) this.#close(true);
+    else if (!this.isMute) {
+      this.isMute = true;
+      this.inner.endWrite();
+    }
+  }
+
+  /** The peer took too long. The kernel still delivers the bytes that it has. */
+  expire(): void {
+    this.#close(this.#state === "finishing" && this.isFlushed);
+  }
+
+  reset(): void {
+    this.#close(false);
+  }
+
+  #close(isInOrder: boolean): void {
+    if (this.#state === "closed") return;
+    if (this.#state !== "open") this.#deps.onFinished(this);
+    this.#state = "closed";
+    if (isInOrder) this.inner.close();
+    else this.inner.reset();
+  }
+
+  // ---- events of the connection
+
+  onOpen(): void {}
+
+  onData(_inner: Stream, bytes: Uint8Array, start: number, end: number): void {
+    if (this.#state === "aborting" || this.#state === "closed" || start === end) return;
+    const reader = this.#reader;
+    const hadEnded = reader.hasEnded;
+    const isSound = reader.read(bytes, start, end);
+    const { controls } = reader;
+    reader.controls = undefined;
+    if (this.#state === "finishing") {
+      if (!isSound || reader.end > reader.start) this.reset(); // as a closed socket does
+    } else if (isSound) this.#tell(bytes, reader.hasEnded && !hadEnded, controls);
+    else this.#break("EPROTO");
+  }
+
+  #tell(bytes: Uint8Array, hasEnded: boolean, controls: readonly Control[] | undefined): void {
+    const { start, end } = this.#reader;
+    this.events.onBytes?.();
+    if (end > start && this.isOpen) this.events.onPayload(bytes, start, end);
+    if (hasEnded && this.isOpen) this.events.onEndFrame();
+    if (controls === undefined) return;
+    for (const control of controls) if (this.isOpen) this.events.onControl(control);
+  }
+
+  onWritable(): void {
+    if (this.#state === "finishing" || this.#state === "aborting") this.#finishOn();
+    else if (this.#state === "open") {
+      this.#flush();
+      this.events.onRoom();
+    }
+  }
+
+  onEnd(): void {
+    this.#hasPeerEnded = true;
+    if (this.#state === "open") this.events.onBreak(undefined);
+    else if (this.#state !== "closed") this.#finishOn();
+  }
+
+  onClose(_inner: Stream, reason: CloseReason): void {
+    this.#break(reason.is === "ended" ? "ECONNRESET" : reason.code);
+  }
+
+  #break(code: string): void {
+    const wasOpen = this.isOpen;
+    this.reset();
+    if (wasOpen) this.events.onBreak(code);
+  }
+}

@@ -1,0 +1,384 @@
+// What a caller can do to others when the agent has all the connections it may have.
+import { describe, expect, test } from "bun:test";
+import { TextEnd } from "../../../../test/support/base/text-stream.ts";
+import { EdgeWorld } from "../../../../test/support/gateway/gateway-mesh.ts";
+import {
+  answering,
+  app,
+  ask,
+  GET,
+  ok,
+  settle,
+} from "../../../../test/support/http/http-conversation.ts";
+import { Http2End } from "../../../../test/support/http/http2-end.ts";
+import {
+  CLIENT_ID,
+  Host,
+  MeshFixture,
+  SERVER_ID,
+  SERVER_NAME,
+  serverWith,
+  serverWorkload,
+  service,
+  snapshot,
+  VIP,
+  workload,
+} from "../../../../test/support/mesh/mesh-fixture.ts";
+import { SharedSlots } from "../../../base/slots.ts";
+import type { Protocol } from "../../../policy/snapshot.ts";
+import { serveHbone } from "../../inbound/hbone.ts";
+import { ALPN_HTTP } from "../../upstream/mesh-alpn.ts";
+
+const LIMIT = 30;
+const MANY = 40;
+const HTTP = { address: VIP, port: 80 };
+const TCP = { address: VIP, port: 81 };
+const APP = { address: "10.0.0.2", port: 8080 };
+
+type Dial = (mesh: MeshFixture) => TextEnd;
+
+/** Two workloads on the client's host; the service has a port for HTTP and one for TCP, both led to the same app. */
+function meshOf(protocol: Protocol = "http", userOf = (): number | undefined => 0): MeshFixture {
+  const mesh = new MeshFixture({ config: { connectionsMax: LIMIT }, userOf });
+  const [port] = service().ports;
+  if (port === undefined) throw new Error("the fixture's service has no port");
+  const ports = [port, { ...port, port: 81, name: "tcp", protocol: "tcp" as const }];
+  mesh.swapClient({
+    workloads: [workload("client"), workload("greedy", { outboundPort: 15102 })],
+    services: [service({ ports })],
+  });
+  const inbound = serverWorkload().ports.map((one) => ({ ...one, protocol }));
+  mesh.swapServer({ workloads: [serverWorkload({ ports: inbound })] });
+  return mesh;
+}
+
+const fromWorkload =
+  (at: number | "none", to = HTTP): Dial =>
+  (mesh) => {
+    const end = new TextEnd();
+    return end.attach(mesh.client.dialOut(to, end, at));
+  };
+const fromHost =
+  (address: string, identity = CLIENT_ID): Dial =>
+  (mesh) => {
+    const end = new TextEnd();
+    const peer = { identity, serverName: SERVER_NAME, alpn: ALPN_HTTP };
+    return end.attach(mesh.server.arrive(end, { address, mesh: peer }));
+  };
+const fromOutside =
+  (address: string): Dial =>
+  (mesh) => {
+    const end = new TextEnd();
+    return end.attach(mesh.server.arrive(end, { address, to: APP }));
+  };
+
+function many(mesh: MeshFixture, dial: Dial, count = MANY): TextEnd[] {
+  const ends = Array.from({ length: count }, () => dial(mesh));
+  settle(mesh);
+  return ends;
+}
+const isOpen = ({ closed }: TextEnd): boolean => closed === undefined;
+
+function request(mesh: MeshFixture, dial: Dial): string {
+  const end = dial(mesh);
+  settle(mesh);
+  end.send(GET);
+  settle(mesh);
+  return end.text;
+}
+
+const KINDS: readonly [string, greedy: Dial, others: readonly Dial[]][] = [
+  ["a workload", fromWorkload(1), [fromWorkload(0), fromWorkload("none")]],
+  ["programs of no workload", fromWorkload("none"), [fromWorkload(0), fromWorkload(1)]],
+  [
+    "another host",
+    fromHost("10.0.0.7"),
+    [fromHost("10.0.0.8"), fromOutside("10.0.0.9"), fromHost("10.0.0.1", "spiffe://mesh/x")],
+  ],
+  [
+    "an outsider",
+    fromOutside("10.0.0.7"),
+    [fromOutside("10.0.0.8"), fromHost("10.0.0.9"), fromOutside("fd00::1")],
+  ],
+  [
+    "an outsider with a network of addresses",
+    (mesh) => fromOutside(`fd00::${(++nextAddress).toString(16)}`)(mesh),
+    [fromOutside("fd00:0:0:1::1"), fromHost("10.0.0.9")],
+  ],
+];
+let nextAddress = 1;
+
+test("connections of a trusted proxy count for the clients that it names: one client keeps no other out", () => {
+  const isServed = (trustedProxies: number | undefined): boolean => {
+    const mesh = meshOf();
+    mesh.swapServer(serverWith({ trustedProxies }));
+    app(mesh, (end) => (end.text.includes("/wait") ? undefined : ok()));
+    const ask = (client: string, path: string): TextEnd => {
+      const end = fromOutside("10.0.0.9")(mesh);
+      settle(mesh);
+      end.send(`GET ${path} HTTP/1.1\r\nhost: a\r\nx-forwarded-for: ${client}\r\n\r\n`);
+      settle(mesh);
+      return end;
+    };
+    for (let i = 0; i < MANY; i++) {
+      const { hasEnded, stream } = ask("192.0.2.1", "/wait");
+      if (hasEnded) stream?.close();
+    }
+    return ask("192.0.2.2", "/").text === ok();
+  };
+  expect([isServed(1), isServed(undefined)]).toEqual([true, false]);
+});
+
+describe("silent connections beyond the limit", () => {
+  for (const [name, greedy, others] of KINDS) {
+    test(`of ${name} keep nobody out`, () => {
+      const mesh = meshOf();
+      app(
+        mesh,
+        answering(() => ok()),
+      );
+      const before = others.map((dial) => ({ dial, end: dial(mesh) }));
+      settle(mesh);
+      for (const { end } of before) end.send(GET);
+      settle(mesh);
+      many(mesh, greedy);
+      for (const dial of others) expect(request(mesh, dial)).toBe(ok());
+      for (const { end } of before) {
+        expect(end.take()).toBe(ok());
+        end.send(GET); // kept alive, and idle meanwhile
+      }
+      settle(mesh);
+      for (const { end } of before) expect(end.text).toBe(ok());
+    });
+  }
+
+  test("are told in words that name the caller, and counted", () => {
+    const mesh = meshOf();
+    many(mesh, fromHost("10.0.0.7"));
+    const dropped = { reason: "silent" };
+    expect(mesh.server.count("ironmesh_connections_dropped_total", dropped)).toBe(MANY - LIMIT);
+    expect(mesh.server.warnings).toEqual([
+      {
+        text: `connection limit reached: dropping the oldest silent connections of host 10.0.0.7 (${CLIENT_ID})`,
+        caller: `host 10.0.0.7 (${CLIENT_ID})`,
+        connections: LIMIT + 1,
+        limit: LIMIT,
+        next: expect.any(String),
+      },
+    ]);
+  });
+});
+
+test("tunnels of HBONE in which nothing is said keep nobody out", () => {
+  for (const protocol of ["http", "tcp"] as const) {
+    const mesh = meshOf(protocol);
+    app(
+      mesh,
+      answering(() => ok()),
+    );
+    const end = new Http2End("client");
+    const peer = { identity: CLIENT_ID, serverName: "", alpn: "h2", as: SERVER_ID };
+    const [near, far] = mesh.server.network.accept(end, { address: "10.0.0.7", mesh: peer });
+    end.attach(far);
+    mesh.server.plane.acceptTunnels(near, (one) => serveHbone(mesh.server.plane, near, one));
+    for (let i = 0; i < MANY; i++) {
+      const fields = [
+        [":method", "CONNECT"],
+        [":authority", "10.0.0.2:8080"],
+      ] as const;
+      end.headers(2 * i + 1, fields, false);
+      settle(mesh);
+    }
+    expect(mesh.server.slots.read(0)).toBe(LIMIT);
+    for (let i = 0; i < 10; i++) expect(request(mesh, fromOutside("10.0.0.9"))).toBe(ok());
+  }
+});
+
+describe("never dropped for others", () => {
+  test("a request that waits for its answer, an event stream, and an upload under way", () => {
+    const mesh = meshOf();
+    const apps = app(mesh, () => undefined);
+    const long = fromWorkload(0)(mesh);
+    long.send(GET);
+    settle(mesh);
+    const events = fromWorkload(0)(mesh);
+    events.send(GET);
+    settle(mesh);
+    const upload = fromWorkload(0)(mesh);
+    upload.send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\n\r\n12");
+    settle(mesh);
+    apps[1]?.send("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\na\n\r\n");
+    many(mesh, fromWorkload(0));
+    many(mesh, fromWorkload(1));
+    upload.send("34");
+    settle(mesh);
+    apps[0]?.send(ok("late"));
+    apps[1]?.send("2\r\nb\n\r\n");
+    apps[2]?.send(ok("taken"));
+    settle(mesh);
+    expect(long.text).toEndWith("late");
+    expect(events.text).toEndWith("2\r\na\n\r\n2\r\nb\n\r\n");
+    expect(upload.text).toEndWith("taken");
+  });
+
+  test("a pooled database connection, whichever side spoke first", () => {
+    const mesh = meshOf("tcp");
+    mesh.server.network.listen(8080, (stream) => {
+      const end = new TextEnd().attach(stream);
+      end.onText = () => end.send(`you said ${end.take()}`);
+      if (greets) end.send("welcome ");
+    });
+    let greets = true;
+    const greeted = fromWorkload(0, TCP)(mesh);
+    settle(mesh);
+    greets = false;
+    const asked = fromWorkload(0, TCP)(mesh);
+    asked.send("hello ");
+    settle(mesh);
+    const silent = many(mesh, fromWorkload(0, TCP));
+    many(mesh, fromWorkload(1, TCP));
+    greeted.send("one");
+    asked.send("two");
+    settle(mesh);
+    expect([greeted.text, asked.text]).toEqual([
+      "welcome you said one",
+      "you said hello you said two",
+    ]);
+    expect(silent.filter(isOpen).length).toBeLessThan(LIMIT);
+  });
+});
+
+test("half a request head is silence", () => {
+  const mesh = meshOf();
+  app(
+    mesh,
+    answering(() => ok()),
+  );
+  for (const end of many(mesh, fromWorkload(1))) end.send("GET / HTTP/1.1\r\nhost: a\r\n");
+  settle(mesh);
+  expect(request(mesh, fromWorkload(0))).toBe(ok());
+});
+
+test("a caller whose connections all had a request is refused at the limit; others get in beyond it", () => {
+  const mesh = meshOf();
+  app(
+    mesh,
+    answering(() => ok()),
+  );
+  for (let i = 0; i < LIMIT; i++) expect(request(mesh, fromWorkload(1))).toBe(ok());
+  expect(isOpen(fromWorkload(1)(mesh))).toBe(true); // told in a moment
+  const [refused] = many(mesh, fromWorkload(1), 1);
+  expect(refused?.closed).toEqual({ is: "failed", code: "ECONNRESET" });
+  expect(request(mesh, fromWorkload(0))).toBe(ok());
+  expect(mesh.client.count("ironmesh_connections_refused_total", { reason: "too_many" })).toBe(2);
+  expect(mesh.client.warnings).toMatchObject([
+    {
+      text: "connection limit reached: refusing new connections of workload default/greedy",
+      caller: "workload default/greedy",
+    },
+  ]);
+});
+
+test("a user of no workload that uses every connection keeps no other user out", () => {
+  let user: number | undefined = 1_000;
+  const mesh = meshOf("http", () => user);
+  app(
+    mesh,
+    answering(() => ok()),
+  );
+  const dial = fromWorkload("none");
+  for (let i = 0; i < LIMIT; i++) expect(request(mesh, dial)).toBe(ok());
+  expect(request(mesh, dial)).toBe("");
+  for (const other of [1_001, undefined]) {
+    user = other;
+    expect(request(mesh, dial)).toBe(ok());
+  }
+  expect(mesh.client.warnings).toMatchObject([{ caller: "programs of no workload (uid 1000)" }]);
+});
+
+test("silent connections on one thread make room on another", () => {
+  const mesh = new MeshFixture();
+  app(
+    mesh,
+    answering(() => ok()),
+  );
+  const slots = new SharedSlots(new ArrayBuffer(4096));
+  const threads: Host[] = [];
+  for (const seed of [1, 2]) {
+    const options = {
+      seed,
+      slots,
+      config: { connectionsMax: LIMIT },
+      shedElsewhere: () => {
+        for (const one of threads) mesh.clock.after(1, () => one.plane.shed());
+      },
+    };
+    threads.push(new Host(mesh.fabric, "10.0.0.1", options, mesh.bugs));
+  }
+  const workloads = [workload("client"), workload("greedy", { outboundPort: 15102 })];
+  for (const { plane } of threads) plane.swap(snapshot("10.0.0.1", { workloads }));
+  const [first, second] = threads;
+  const dial = (host: Host | undefined, at: number): TextEnd => {
+    const end = new TextEnd();
+    if (host !== undefined) end.attach(host.dialOut(HTTP, end, at));
+    return end;
+  };
+  const greedy = Array.from({ length: LIMIT }, () => dial(first, 1));
+  for (let i = 0; i < 10; i++) {
+    const end = dial(second, 0);
+    end.send(GET);
+    settle(mesh);
+    expect(end.text).toBe(ok());
+  }
+  expect(greedy.filter(isOpen)).toHaveLength(LIMIT - 10);
+  expect(slots.read(0)).toBe(LIMIT);
+});
+
+test("every count is zero again once all connections have ended", () => {
+  const mesh = meshOf("auto");
+  app(
+    mesh,
+    answering(() => ok()),
+  );
+  const dials = [fromWorkload(0), fromWorkload(1, TCP), fromWorkload("none")];
+  for (const dial of dials) for (const end of many(mesh, dial)) if (isOpen(end)) end.send(GET);
+  for (const dial of [fromHost("10.0.0.7"), fromOutside("10.0.0.8")]) many(mesh, dial);
+  ask(mesh);
+  for (const { plane } of [mesh.client, mesh.server]) plane.drain();
+  settle(mesh, 60_000);
+  const { first, count } = mesh.client.plane.config.callerSlots;
+  for (const { slots } of [mesh.client, mesh.server]) {
+    expect(slots.read(0)).toBe(0);
+    for (let at = first; at < first + count; at += 2) expect(slots.read(at)).toBe(0);
+  }
+});
+
+test("clients of one load balancer are told apart: one that has all connections keeps no other out", () => {
+  const world = new EdgeWorld(
+    `
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: { name: public }
+spec: { servers: [{ port: { number: 80, name: http, protocol: HTTP }, hosts: ["*"] }] }
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: { name: web }
+spec: { hosts: ["*"], gateways: [public], http: [{ directResponse: { status: 204 } }] }
+`,
+    [],
+    { connectionsMax: LIMIT },
+  );
+  const agent = '"process":{"agent":true}';
+  const text = JSON.stringify(world.resources).replace(agent, `${agent},"proxyProtocol":true`);
+  world.use(JSON.parse(text));
+  const statusFor = (address: string): string | undefined => {
+    const client = world.dial(80, "10.0.0.9");
+    client?.send(`PROXY TCP4 ${address} 10.0.0.1 4321 80\r\n${GET}`);
+    settle(world.mesh);
+    return client?.text.slice(9, 12);
+  };
+  const greedy = Array.from({ length: MANY }, () => statusFor("203.0.113.1"));
+  expect(greedy.filter((status) => status === "204")).toHaveLength(LIMIT);
+  expect(statusFor("203.0.113.2")).toBe("204");
+});

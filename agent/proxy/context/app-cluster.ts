@@ -1,0 +1,71 @@
+// The app behind a port of this host as a cluster of one. Each calling host has its own, because the app sees whose a connection is; the limits of a
+// Sidecar hold for all of them together.
+
+import type { Caller } from "../../policy/request-view.ts";
+import type { InboundPort } from "../../policy/snapshot.ts";
+import { Target } from "../upstream/http-upstream.ts";
+import { UNLIMITED, type UpstreamCluster } from "../upstream/upstream-cluster.ts";
+import { type Arrival, appClusterName, appTarget, type Inbound } from "./arrival.ts";
+import type { Plane } from "./proxy-context.ts";
+
+export function appCluster(
+  { apps, config }: Plane,
+  inbound: Inbound,
+  arrival: Arrival,
+  caller: Caller,
+): UpstreamCluster {
+  const { port } = inbound.at;
+  const { pool } = port;
+  const keepalive = pool?.limits.keepalive;
+  const target = { ...appTarget(inbound, arrival, caller), ...(keepalive && { keepalive }) };
+  const { identity, name, namespace, labels } = inbound.workload;
+  const clusterName = appClusterName(port, inbound.workload);
+  const speaks = pool?.speaks ?? port.speaks;
+  // Requests are written in HTTP/1.1 whatever the app speaks.
+  const http = speaks === undefined ? target : { ...target, speaks, http2: pool?.http2 };
+  return apps.get(identity, `${clusterName} ${target.address} ${target.from}`, () => {
+    const endpoint = {
+      id: `${port.appAddress}:${port.appPort}`,
+      address: port.appAddress,
+      port: port.appPort,
+      weight: 1,
+      mesh: undefined,
+      workload: name,
+      namespace,
+      labels,
+      slots: pool?.endpoint ?? NO_SLOTS,
+    };
+    return {
+      name: clusterName,
+      service: undefined,
+      balancer: "round_robin",
+      outlier: undefined,
+      limits: {
+        maxConnections: UNLIMITED,
+        connectTimeoutMs: config.appConnectTimeoutMs,
+        maxPendingRequests: UNLIMITED,
+        maxRequests: UNLIMITED,
+        maxRequestsPerConnection: 0,
+        maxRetries: UNLIMITED,
+        idleTimeoutMs: config.appIdleTimeoutMs,
+        ...pool?.limits,
+      },
+      slots: pool?.slots,
+      settings: poolText(port),
+      targets: [new Target(endpoint, http, target)],
+    };
+  });
+}
+
+/** The same for ports that limit their app alike. */
+export const poolText = ({ pool }: InboundPort): string =>
+  pool === undefined ? "" : JSON.stringify(pool);
+
+/** Never read: a cluster without slots of its own counts nothing. */
+const NO_SLOTS = {
+  active: 0,
+  consecutive5xx: 0,
+  consecutiveGatewayErrors: 0,
+  ejectedUntilMs: 0,
+  ejections: 0,
+};

@@ -1,0 +1,33 @@
+import { expect, test } from "bun:test";
+import { MeshFixture, serverWith, VIP } from "../../../test/support/mesh/mesh-fixture.ts";
+import type { Protocol } from "../../policy/snapshot.ts";
+import { appTarget } from "./arrival.ts";
+
+/** By then the host has a second address that no name leads to. */
+const FIRST = "10.0.0.2";
+const OTHER = "fd00::2";
+
+function dialledFor(appAddress: string, asked: string, protocol: Protocol = "tcp") {
+  const { server, ...mesh } = new MeshFixture();
+  expect(mesh.bugs).toEqual([]);
+  const { workloads } = serverWith({ appAddress, protocol });
+  const view = server.plane.view;
+  const port = workloads[0]?.ports[0];
+  if (view === undefined || port === undefined) throw new Error("the fixture has no port");
+  const at = { workload: 0, port, service: 0 };
+  const arrival = { is: "plain", address: asked, port: port.appPort } as const;
+  const { address, elsewhere = [] } = appTarget({ view, at }, arrival, { address: "10.0.0.1" });
+  return [address, ...elsewhere];
+}
+
+test("an app is dialled where its caller dialled it, and at its own name only by IPv4: callers by IPv6 try that next", () => {
+  expect(dialledFor(FIRST, FIRST)).toEqual([FIRST, VIP]);
+  expect(dialledFor(FIRST, OTHER)).toEqual([OTHER]);
+});
+
+test("an app on loopback is dialled at the address of its caller's version of IP", () => {
+  expect(dialledFor("127.0.0.1", FIRST)).toEqual(["127.0.0.1", "::1", VIP]);
+  expect(dialledFor("127.0.0.1", OTHER)).toEqual(["::1"]);
+  expect(dialledFor("127.0.0.1", "::1")).toEqual(["::1"]);
+  expect(dialledFor("127.0.0.1", OTHER, "udp")).toEqual(["127.0.0.1"]);
+});

@@ -1,0 +1,256 @@
+// A cluster of the snapshot as one local identity dials it: an address and a way to each endpoint.
+import type { DialTarget, OriginalDestination, PlainTarget } from "../../base/net/net.ts";
+import type { Cluster, Endpoint } from "../../policy/clusters.ts";
+import { ownRoute } from "../../policy/lookup/own-route.ts";
+import type { InboundAt } from "../../policy/lookup/tables.ts";
+import { isVirtual } from "../../policy/match/address-block.ts";
+import { isNameBelow } from "../../policy/match/hosts.ts";
+import type { LocalWorkload, Snapshot } from "../../policy/snapshot.ts";
+import { groupsFor } from "../../resilience/localities.ts";
+import { endpointsAt, type HostNames } from "../connection/resolved-hosts.ts";
+import { Greetings } from "../connection/upstream-preamble.ts";
+import { HashKey } from "../upstream/hash-key.ts";
+import { Target } from "../upstream/http-upstream.ts";
+import { ALPN_HBONE, ALPN_HTTP, ALPN_OPAQUE } from "../upstream/mesh-alpn.ts";
+import { strangerAt } from "../upstream/pass-through.ts";
+import type { Asked, ClusterView } from "../upstream/view.ts";
+
+interface Mesh {
+  readonly snapshot: Snapshot;
+  /** The declared port of this very host that the kernel would deliver to. */
+  ownPortAt(place: OriginalDestination, isUdp?: boolean): InboundAt | undefined;
+}
+
+/** How all endpoints of a cluster are dialled. */
+interface Dialling {
+  readonly connectTimeoutMs: number;
+  /** Whose certificate agents are shown. */
+  readonly identity: string;
+  /** Those without an agent. */
+  readonly plain: Pick<PlainTarget, "speaks" | "http2" | "keepalive" | "tls">;
+}
+
+/** A cluster may be dialled at one of its endpoints alone, or for some requests. */
+type Part = Pick<ClusterView, "only" | "asked">;
+
+export function clusterView(
+  mesh: Mesh,
+  cluster: Cluster,
+  identity: string,
+  hostNames: HostNames,
+  part: Part = {},
+): ClusterView {
+  const { snapshot } = mesh;
+  const { name, balancer, hashPlaces, warmup, outlier, limits, slots, greeting } = cluster;
+  const { endsWithHost } = cluster;
+  const { only, asked } = part;
+  const service = snapshot.services[cluster.service];
+  const by = dialling(mesh, cluster, identity, asked);
+  const { targets, names } = targetsOf(mesh, cluster, hostNames, by, part);
+  const caller = snapshot.workloads.find((one) => one.identity === identity);
+  const groups = groupsFor(
+    cluster,
+    caller?.labels ?? {},
+    targets.map(({ endpoint }) => endpoint),
+    () => (caller === undefined ? [] : instancesOf(caller, snapshot)),
+  );
+  const [hostAddress = ""] = snapshot.host.addresses;
+  const hashKey = cluster.hashBy && new HashKey(cluster.hashBy, hostAddress);
+  const remake = (changes: Part): ClusterView =>
+    clusterView(mesh, cluster, identity, hostNames, { ...part, ...changes });
+  const lookups = names.length === 0 ? undefined : { names, renew: () => remake({}) };
+  return {
+    ...{ name, service, balancer, hashKey, hashPlaces, outlier, limits, slots, targets, lookups },
+    ...{ only, asked, warmup, groups, endsWithHost, serverName: by.plain.tls?.serverName },
+    greetings: greeting && new Greetings(greeting, hostAddress),
+    differs: differsOf(cluster, (one) => remake({ asked: one })),
+  };
+}
+
+/** Of a local workload, on all hosts: the endpoints of the first service that it backs. */
+function instancesOf({ ports }: LocalWorkload, { services, clusters, endpoints }: Snapshot) {
+  const [own] = ports.flatMap((port) => port.services);
+  const port = services[own?.service ?? -1]?.ports.find((one) => one.port === own?.port);
+  const indices = clusters[port?.cluster ?? -1]?.endpoints ?? [];
+  return indices.flatMap((index) => endpoints[index] ?? []);
+}
+
+function differsOf(
+  { tls, speaks, isOriginalDst, goesByName }: Cluster,
+  view: (asked: Asked) => ClusterView,
+): ClusterView["differs"] {
+  const byHost = goesByName === true || (tls !== undefined && tls.serverName === undefined);
+  const byProtocol = speaks === "client";
+  const isAlike = !byHost && !byProtocol && isOriginalDst === undefined;
+  return isAlike ? undefined : { byHost, byProtocol, view };
+}
+
+/** Of all endpoints, and the host names that some are known by. */
+function targetsOf(
+  mesh: Mesh,
+  cluster: Cluster,
+  hostNames: HostNames,
+  by: Dialling,
+  { only, asked }: Part,
+): { readonly targets: readonly Target[]; readonly names: readonly string[] } {
+  const targets: Target[] = [];
+  const names = new Set<string>();
+  for (const index of cluster.endpoints) {
+    const endpoint = guarded(mesh, namedAs(mesh.snapshot.endpoints[index], asked?.host), cluster);
+    if (endpoint === undefined || (only !== undefined && endpoint.id !== only.id)) continue;
+    if (only !== undefined) targets.push(targetOf({ ...endpoint, ...only }, by));
+    else if (endpoint.lookup === undefined) targets.push(targetOf(endpoint, by));
+    else {
+      names.add(endpoint.address);
+      addLookedUp(targets, endpoint, hostNames, by);
+    }
+  }
+  return { targets, names: [...names] };
+}
+
+/** An endpoint of all names below one is, for each request, the name that it asks for. */
+function namedAs(endpoint: Endpoint | undefined, name = ""): Endpoint | undefined {
+  if (endpoint?.address.startsWith("*") !== true) return endpoint;
+  if (!isNameBelow(endpoint.address, name)) return undefined;
+  return { ...endpoint, id: `${name}:${endpoint.port}`, address: name };
+}
+
+/** Not to one of its endpoints. Undefined: the client called this very agent. */
+export const goesToOriginal = (
+  { isOriginalDst, endpoints }: Cluster,
+  original: OriginalDestination | undefined,
+): boolean =>
+  isOriginalDst === true &&
+  (endpoints.length === 0 || (original !== undefined && !isVirtual(original.address)));
+
+/** Of such a cluster: whoever the client was calling. */
+export function originalView(
+  mesh: Mesh,
+  cluster: Cluster,
+  identity: string,
+  hostNames: HostNames,
+  original: OriginalDestination,
+): ClusterView {
+  const view = clusterView(mesh, cluster, identity, hostNames);
+  const only = strangerAt(original);
+  const at = (asked: Asked | undefined): ClusterView => {
+    const by = dialling(mesh, cluster, identity, asked);
+    const { serverName } = by.plain.tls ?? {};
+    const differs = differsOf(cluster, at);
+    return {
+      ...view,
+      serverName,
+      differs,
+      only,
+      targets: [targetOf(only, by)],
+      outlier: undefined,
+    };
+  };
+  return at(undefined);
+}
+
+function dialling(
+  { snapshot }: Mesh,
+  { service, port, limits: { keepalive, connectTimeoutMs }, http2, speaks: wanted, tls }: Cluster,
+  identity: string,
+  asked: Asked = {},
+): Dialling {
+  const { host = "", ports } = snapshot.services[service] ?? {};
+  const declared = ports?.find((one) => one.port === port && one.protocol !== "udp")?.speaks;
+  const ofClient = asked.isHttp2 === true ? "http2" : undefined;
+  const speaks = wanted === "client" ? ofClient : (wanted ?? declared);
+  // A wildcard is no name to ask for.
+  const serverName = tls?.serverName ?? asked.host ?? (host.startsWith("*") ? "" : host);
+  return {
+    identity,
+    connectTimeoutMs,
+    plain: {
+      ...(speaks === undefined ? {} : { speaks }),
+      ...(speaks === undefined || http2 === undefined ? {} : { http2 }),
+      ...(keepalive === undefined ? {} : { keepalive }),
+      ...(tls === undefined ? {} : { tls: { ...tls, serverName } }),
+    },
+  };
+}
+
+/** Whatever resources say of plaintext (`tls: DISABLE`, a ServiceEntry with an address of this host), a workload here is called by its
+ *  policies. One that is to be called by TLS of its own cannot be. */
+function guarded(
+  mesh: Mesh,
+  endpoint: Endpoint | undefined,
+  { tls }: Cluster,
+): Endpoint | undefined {
+  if (endpoint === undefined || endpoint.mesh !== undefined || endpoint.lookup !== undefined)
+    return endpoint;
+  const own = mesh.ownPortAt(endpoint, endpoint.isUdp);
+  if (own === undefined) return endpoint;
+  const route = tls === undefined ? ownRoute(mesh.snapshot, own) : undefined;
+  return route && { ...endpoint, mesh: route };
+}
+
+function addLookedUp(
+  targets: Target[],
+  endpoint: Endpoint,
+  hostNames: HostNames,
+  by: Dialling,
+): void {
+  for (const found of endpointsAt(endpoint, hostNames.find(endpoint.address))) {
+    // Of two names that lead to one address the first has it.
+    if (targets.some((one) => one.endpoint.id === found.id)) continue;
+    // Where a name is one endpoint, its connections live on whatever it leads to by now.
+    const key = endpoint.lookup?.takes === "first" ? endpoint.id : found.id;
+    targets.push(targetOf(found, by, key));
+  }
+}
+
+function targetOf(
+  endpoint: Endpoint,
+  { identity, plain, connectTimeoutMs }: Dialling,
+  key = endpoint.id,
+): Target {
+  const { speaks, http2: _terms, tls, ...opaque } = plain;
+  const http = tls && { ...tls, alpn: speaks === "http2" ? "h2" : "http/1.1" };
+  return new Target(
+    endpoint,
+    dialOf(
+      endpoint,
+      identity,
+      ALPN_HTTP,
+      tls === undefined ? plain : { ...plain, tls: http },
+      connectTimeoutMs,
+    ),
+    dialOf(
+      endpoint,
+      identity,
+      ALPN_OPAQUE,
+      tls === undefined ? opaque : { ...opaque, tls },
+      connectTimeoutMs,
+    ),
+    key,
+  );
+}
+
+/** Between agents requests are HTTP/1.1; the one beside the app speaks as the app does. */
+function dialOf(
+  { address, port, mesh, host }: Endpoint,
+  identity: string,
+  alpn: string,
+  plain: Dialling["plain"],
+  connectTimeoutMs: number,
+): DialTarget {
+  if (mesh === undefined) return { is: "plain", address, port, ...plain };
+  const { serverName, tunnelTo, gateways } = mesh;
+  return {
+    is: "mesh",
+    address,
+    port: mesh.port,
+    as: identity,
+    serverName,
+    alpn: tunnelTo === undefined ? alpn : ALPN_HBONE,
+    peers: [mesh.identity],
+    ...(tunnelTo === undefined ? {} : { tunnelTo }),
+    ...(gateways === undefined || host === undefined
+      ? {}
+      : { far: { host, gateways, connectTimeoutMs } }),
+  };
+}

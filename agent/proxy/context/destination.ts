@@ -1,0 +1,151 @@
+// Where a local process was going, by the mesh's tables, and what that means for who is dialled.
+import type { OriginalDestination } from "../../base/net/net.ts";
+import type { Party } from "../../observe/metrics/request-metrics.ts";
+import { defaultTcpRoute } from "../../policy/default-route.ts";
+import { portOf, type ServiceAt } from "../../policy/lookup/service-names.ts";
+import { isVirtual } from "../../policy/match/address-block.ts";
+import type { EgressListener, Service, ServicePort } from "../../policy/snapshot.ts";
+import { type ForwardPlan, plainPlan } from "../http/request/traffic-plan.ts";
+import type { Target } from "../upstream/http-upstream.ts";
+import { type ClientView, type MeshView, partyOf } from "./mesh-view.ts";
+
+/** What the destination turned out to be. */
+export type Destined =
+  | { readonly is: "service"; readonly service: Service; readonly port: ServicePort }
+  /** A known endpoint dialled by its address: no routes, its own cluster's limits. */
+  | { readonly is: "endpoint"; readonly endpoint: number }
+  /** A place at which the client finds several services: each request's Host says which. */
+  | { readonly is: "listener"; readonly listener: EgressListener }
+  /** Nobody the mesh knows. */
+  | { readonly is: "stranger" };
+
+/** By virtual IP, by the address of an endpoint, or by an address around which a service is. `client`: as it sees the mesh; absent: as one
+ *  does that sees all. */
+export function destinedFor(
+  view: MeshView,
+  { address, port }: OriginalDestination,
+  client?: ClientView,
+): Destined {
+  const { tables } = view;
+  const listener = client?.listenerAt({ address, port });
+  if (listener !== undefined) return atListener(view, listener);
+  const at = tables.serviceAt(address, port);
+  if (at !== undefined) return meant(view, at, client);
+  const endpoint = tables.endpointAt(address, port) ?? ownEndpointAt(view, { address, port });
+  if (endpoint !== undefined && client !== undefined && isShut(client, { address, port }))
+    return { is: "stranger" };
+  if (endpoint !== undefined) return { is: "endpoint", endpoint };
+  const around = isVirtual(address) ? undefined : tables.serviceAround(address, port);
+  return around === undefined ? { is: "stranger" } : meant(view, around, client);
+}
+
+type DestinedService = Extract<Destined, { readonly is: "service" }>;
+
+/** Of a wildcard that was dialled by an address: the name below it that the client says, where that has rules of its own. */
+export function namedWithin(
+  { snapshot, tables }: MeshView,
+  destined: DestinedService,
+  by: "serviceByHost" | "serviceByServerName",
+  name: string,
+): DestinedService {
+  if (!destined.service.host.startsWith("*")) return destined;
+  const at = tables[by](name, destined.port.port);
+  const service = snapshot.services[at?.service ?? -1];
+  const port = service?.ports[at?.portIndex ?? -1];
+  const isWithin = snapshot.services[service?.within ?? -1] === destined.service;
+  return isWithin && service && port ? { is: "service", service, port } : destined;
+}
+
+function atListener({ snapshot }: MeshView, listener: EgressListener): Destined {
+  const { services, port, isHttp } = listener;
+  if (isHttp && services.length > 1) return { is: "listener", listener };
+  const [index = -1] = services;
+  const at = portOf(snapshot, index, port, false);
+  const [service, found] = [
+    snapshot.services[index],
+    snapshot.services[index]?.ports[at?.portIndex ?? -1],
+  ];
+  return service === undefined || found === undefined
+    ? { is: "stranger" }
+    : { is: "service", service, port: found };
+}
+
+/** What a client does not see, it reaches without routes and rules, if it may reach what it does not know. */
+function meant({ snapshot }: MeshView, at: ServiceAt, client: ClientView | undefined): Destined {
+  const service = snapshot.services[at.service];
+  const port = service?.ports[at.portIndex];
+  if (service === undefined || port === undefined) return { is: "stranger" };
+  if (client?.isBlindTo(at) !== true) return { is: "service", service, port };
+  const { bare, name } = port;
+  if (bare === undefined || client.outboundPolicy === "registry_only") return { is: "stranger" };
+  const tcpRoutes = [defaultTcpRoute(bare)];
+  const plain = { port: at.port, name, protocol: "tcp", httpRoutes: [], tcpRoutes } as const;
+  return { is: "service", service, port: { ...plain, cluster: bare } };
+}
+
+/** It may reach what it sees alone, and sees no service there. */
+function isShut(client: ClientView, { address, port }: OriginalDestination): boolean {
+  if (client.outboundPolicy === "allow_any" || !client.isLimited) return false;
+  const { snapshot, tables } = client.mesh;
+  return tables.endpointsAt(address, port).every((endpoint) => {
+    const cluster = snapshot.clusters[tables.clusterOfEndpoint(endpoint) ?? -1];
+    return cluster === undefined || client.isBlindTo(cluster);
+  });
+}
+
+/** At an address of this host that no snapshot names. */
+export function ownEndpointAt(view: MeshView, at: OriginalDestination): number | undefined {
+  if (isVirtual(at.address) || view.ownPortAt(at) === undefined) return undefined;
+  return view.tables.endpointAt("127.0.0.1", at.port);
+}
+
+/** True: a local call to this port of a local workload is served as an inbound one, under the same policies. Either the agent ends the
+ *  callers' TLS there, or the app is not ready and so has no endpoint. A task becomes ready only when its platform's checks reach it. */
+export function entersDirectly(client: ClientView, original: OriginalDestination): boolean {
+  const { mesh: view } = client;
+  const own = view.ownPortAt(original);
+  if (own === undefined) return false;
+  if (own.port.endsTls !== undefined) return true;
+  const { selector, probe } = view.snapshot.workloads[own.workload] ?? {};
+  const mayBeUnready =
+    probe !== undefined || selector?.is === "cgroups" || selector?.is === "container";
+  if (!mayBeUnready || ownEndpointAt(view, original) !== undefined) return false;
+  // A service that has this address, such as a ServiceEntry's, keeps its calls: it has other endpoints.
+  const { is } = destinedFor(view, original, client);
+  return is === "stranger" || is === "endpoint";
+}
+
+export function endpointParty({ endpoint }: Target): Party {
+  return partyOf(
+    endpoint.workload || "unknown",
+    endpoint.namespace || "unknown",
+    endpoint.mesh?.identity,
+    endpoint.labels,
+  );
+}
+
+/** The endpoint alone, under the limits of the cluster it belongs to, at the address that was dialled: it has others, and its app sees by
+ *  which one its caller came. */
+export function endpointPlan(
+  client: ClientView,
+  endpoint: number,
+  address?: string,
+): ForwardPlan | undefined {
+  const { snapshot, tables } = client.mesh;
+  const index = tables.clusterOfEndpoint(endpoint);
+  const wanted = snapshot.endpoints[endpoint];
+  if (index === undefined || wanted === undefined) return undefined;
+  const isElsewhere = address !== undefined && address !== wanted.address;
+  const cluster = isElsewhere
+    ? client.clusterAt(index, { id: wanted.id, address })
+    : client.cluster(index);
+  const pinned = cluster?.view.targets.find((t) => t.endpoint.id === wanted.id);
+  return pinned && plainPlan("direct", cluster, { pinned });
+}
+
+export function serviceOf(view: MeshView, destined: Destined): Service | undefined {
+  if (destined.is === "service") return destined.service;
+  if (destined.is !== "endpoint") return undefined;
+  const cluster = view.snapshot.clusters[view.tables.clusterOfEndpoint(destined.endpoint) ?? -1];
+  return cluster === undefined ? undefined : view.snapshot.services[cluster.service];
+}

@@ -1,0 +1,416 @@
+// A snapshot as the data path uses it: its tables, and per source identity the clusters it may dial. Made at each swap; the
+// clusters themselves live on in the ClusterBook, with their connections.
+
+import type { OriginalDestination } from "../../base/net/net.ts";
+import type { Slots } from "../../base/slots.ts";
+import { taskWorkloadOf } from "../../base/task-mark.ts";
+import type { FlowFamily } from "../../observe/metrics/flow-metrics.ts";
+import {
+  type ConnectionFamily,
+  type Party,
+  type RequestFamily,
+  UNKNOWN_PARTY,
+} from "../../observe/metrics/request-metrics.ts";
+import { hostOf, type ServiceAt } from "../../policy/lookup/service-names.ts";
+import { type InboundAt, Tables } from "../../policy/lookup/tables.ts";
+import { isVirtual } from "../../policy/match/address-block.ts";
+import type { Labels } from "../../policy/match/labels.ts";
+import type { Destination, HttpRoute } from "../../policy/routing.ts";
+import {
+  type EgressListener,
+  hiddenKey,
+  type Sight,
+  type Snapshot,
+} from "../../policy/snapshot.ts";
+import type { Telemetry } from "../../policy/telemetry.ts";
+import { RolloutGuard, type VersionCount } from "../../resilience/rollout-guard.ts";
+import { NO_WORKLOAD } from "../connection/callers.ts";
+import type { HostNames } from "../connection/resolved-hosts.ts";
+import type { ThreadContext } from "../connection/thread-context.ts";
+import type { RateLimiter } from "../filters/rate-limit.ts";
+import type { HttpRole } from "../http/handler.ts";
+import { type ForwardPlan, forwardPlan } from "../http/request/traffic-plan.ts";
+import { UpstreamCluster } from "../upstream/upstream-cluster.ts";
+import type { ClusterView } from "../upstream/view.ts";
+import { clusterView } from "./cluster-view.ts";
+
+/** The name alone is not enough: a namespace whose DestinationRule overrides a service's own has a cluster of the same name, with
+ *  counters, and so slots, of its own. Both stay from one snapshot to the next. */
+export const clusterKeyOf = ({ name, slots }: Pick<ClusterView, "name" | "slots">): string =>
+  `${name} ${slots?.connections ?? "-"}`;
+
+interface BookEntry {
+  readonly identity: string;
+  readonly cluster: UpstreamCluster;
+}
+
+/** Dialled clusters that are remembered; destinations outside the mesh could be any number. */
+const CLUSTERS_MAX = 16_384;
+
+/** Every cluster that was dialled, by source identity and name. */
+export class ClusterBook {
+  readonly #context: ThreadContext;
+  readonly #entries = new Map<string, BookEntry>();
+  readonly #max: number;
+
+  constructor(context: ThreadContext, max = CLUSTERS_MAX) {
+    this.#context = context;
+    this.#max = max;
+  }
+
+  get names(): HostNames {
+    return this.#context.names;
+  }
+
+  get slots(): Slots {
+    return this.#context.deps.slots;
+  }
+
+  isLocalAddress(address: string): boolean {
+    return this.#context.deps.isLocalAddress(address);
+  }
+
+  /** `clusterKey`: see clusterKeyOf. */
+  get(identity: string, clusterKey: string, view: () => ClusterView): UpstreamCluster {
+    const key = `${identity} ${clusterKey}`;
+    const known = this.#entries.get(key);
+    if (known !== undefined) return known.cluster;
+    if (this.#entries.size >= this.#max) this.#retireOldest();
+    const cluster = new UpstreamCluster(view(), this.#context);
+    this.#entries.set(key, { identity, cluster });
+    return cluster;
+  }
+
+  /** Of the clusters there are. */
+  get clusterNames(): readonly string[] {
+    return [...this.#entries.values()].map(({ cluster }) => cluster.view.name);
+  }
+
+  /** Hands the new views to the clusters there are; those that nobody names any more retire. */
+  refresh(viewOf: (identity: string, current: ClusterView) => ClusterView | undefined): void {
+    for (const [key, { identity, cluster }] of this.#entries) {
+      const view = viewOf(identity, cluster.view);
+      if (view === cluster.view) continue;
+      if (view !== undefined) cluster.update(view);
+      else {
+        cluster.retire();
+        this.#entries.delete(key);
+      }
+    }
+  }
+
+  #retireOldest(): void {
+    for (const [key, { cluster }] of this.#entries) {
+      cluster.retire();
+      this.#entries.delete(key);
+      return;
+    }
+  }
+
+  /** These identities have new certificates. */
+  renew(identities: ReadonlySet<string>): void {
+    for (const { identity, cluster } of this.#entries.values())
+      if (identities.has(identity)) cluster.renew();
+  }
+
+  /** Some host went down or came back. */
+  hostsChanged(): void {
+    for (const { cluster } of this.#entries.values()) cluster.hostsChanged();
+  }
+
+  /** The other end of some mesh connection drains, or our certificate for it was renewed. */
+  closeRetiring(): void {
+    for (const { cluster } of this.#entries.values()) cluster.closeRetiring();
+  }
+
+  closeIdle(): void {
+    for (const { cluster } of this.#entries.values()) cluster.closeIdleNow();
+  }
+}
+
+export class MeshView {
+  readonly snapshot: Snapshot;
+  readonly tables: Tables;
+  /** The one identity of all local workloads that others may call; undefined: there are none, or it is not one. */
+  readonly soleIdentity: string | undefined;
+  readonly #book: ClusterBook;
+  /** The workload of all processes that no other names. */
+  readonly #others: number | undefined;
+  readonly #clients: (ClientView | undefined)[] = [];
+  readonly #guards: (RolloutGuard | undefined)[] = [];
+  readonly #limiters: (RateLimiter | undefined)[] = [];
+  readonly #roles = new Map<string, HttpRole>();
+  readonly #requestFamilies = new Map<string, RequestFamily>();
+  readonly #connectionFamilies = new Map<string, ConnectionFamily>();
+  readonly #flowFamilies = new Map<string, FlowFamily>();
+  #httpPorts: Set<number> | undefined;
+  #tlsPorts: Set<number> | undefined;
+
+  constructor(snapshot: Snapshot, book: ClusterBook) {
+    this.tables = new Tables(snapshot);
+    this.snapshot = this.tables.snapshot;
+    this.#book = book;
+    const others = snapshot.workloads.findIndex(({ selector }) => selector.is === "others");
+    this.#others = others < 0 ? undefined : others;
+    this.soleIdentity = onlyOne(snapshot.workloads.filter(({ ports }) => ports.length > 0));
+  }
+
+  /** `given`: index into snapshot.workloads; undefined: a process that no workload names. */
+  client(given: number | undefined): ClientView {
+    const workload = given ?? this.#others;
+    const at = workload === undefined ? 0 : workload + 1;
+    const known = this.#clients[at];
+    if (known !== undefined) return known;
+    const made = new ClientView(this, workload, this.#book);
+    this.#clients[at] = made;
+    return made;
+  }
+
+  /** `at`: index into snapshot.rollouts. */
+  guard(at: number): RolloutGuard | undefined {
+    const rollout = this.snapshot.rollouts?.[at];
+    if (rollout !== undefined) this.#guards[at] ??= new RolloutGuard(rollout, this.#book.slots);
+    return this.#guards[at];
+  }
+
+  /** The declared port of this very host that the kernel would deliver to; undefined: it is none. Virtual addresses are local, too, and mean services. */
+  ownPortAt({ address, port }: OriginalDestination, isUdp = false): InboundAt | undefined {
+    const { tables, snapshot } = this;
+    const at = isUdp ? tables.udpInboundAt(address, port) : tables.inboundAt(address, port);
+    if (at === undefined) return undefined;
+    const isOwn = snapshot.host.addresses.includes(address) || this.#book.isLocalAddress(address);
+    return isOwn && !isVirtual(address) ? at : undefined;
+  }
+
+  /** Whose outbound listener that is by now. A port that went to another identity is not the old one's any more: such a
+   *  connection goes on as nobody's. */
+  clientOf(before: Pick<ClientView, "outboundPort" | "identity">): ClientView {
+    const { outboundPort, identity } = before;
+    if (outboundPort === undefined) return this.client(undefined);
+    const at = this.snapshot.workloads.findIndex(
+      (w) => w.outboundPort === outboundPort && w.identity === identity,
+    );
+    return this.client(at < 0 ? undefined : at);
+  }
+
+  /** Some service speaks, or may speak, HTTP on that port. */
+  isHttpPort(port: number): boolean {
+    this.#httpPorts ??= httpPortsOf(this.snapshot);
+    return this.#httpPorts.has(port);
+  }
+
+  /** Some service is found by the server name of TLS on that port. */
+  isTlsPort(port: number): boolean {
+    this.#tlsPorts ??= tlsPortsOf(this.snapshot);
+    return this.#tlsPorts.has(port);
+  }
+
+  /** Made once for each caller of a local port, however many connections it makes. */
+  requestFamily(key: string, make: () => RequestFamily): RequestFamily {
+    return remembered(this.#requestFamilies, key, make);
+  }
+
+  /** Made once for all connections of which it would say the same. */
+  role(key: string, make: () => HttpRole): HttpRole {
+    return remembered(this.#roles, key, make);
+  }
+
+  /** Made once for each workload that has limits. */
+  limiter(workload: number, make: () => RateLimiter): RateLimiter {
+    this.#limiters[workload] ??= make();
+    return this.#limiters[workload];
+  }
+
+  connectionFamily(key: string, make: () => ConnectionFamily): ConnectionFamily {
+    return remembered(this.#connectionFamilies, key, make);
+  }
+
+  flowFamily(key: string, make: () => FlowFamily): FlowFamily {
+    return remembered(this.#flowFamilies, key, make);
+  }
+}
+
+/** Callers and destinations of which something is at hand; for more it is made anew. */
+const REMEMBERED_MAX = 4096;
+
+function remembered<T>(known: Map<string, T>, key: string, make: () => T): T {
+  const found = known.get(key);
+  if (found !== undefined) return found;
+  if (known.size >= REMEMBERED_MAX) known.clear();
+  const made = make();
+  known.set(key, made);
+  return made;
+}
+
+function httpPortsOf({ services, parts }: Snapshot): Set<number> {
+  const ports = new Set(parts?.httpPorts);
+  for (const service of services) {
+    for (const { port, protocol } of service.ports)
+      if (protocol !== "tcp" && protocol !== "udp") ports.add(port);
+  }
+  return ports;
+}
+
+const tlsPortsOf = ({ services, parts }: Snapshot): Set<number> =>
+  new Set([
+    ...(parts?.tlsPorts ?? []),
+    ...services.flatMap(({ ports }) => ports.flatMap(({ port, isTls }) => (isTls ? port : []))),
+  ]);
+
+/** The mesh as one local identity sees it. */
+export class ClientView {
+  readonly mesh: MeshView;
+  readonly workload: number | undefined;
+  readonly identity: string;
+  readonly party: Party;
+  readonly telemetry: Telemetry | undefined;
+  readonly outboundPort: number | undefined;
+  /** What logs call its processes. */
+  readonly name: string;
+  readonly #book: ClusterBook;
+  readonly #sight: Sight;
+  readonly #listeners: readonly EgressListener[] | undefined;
+  /** Of the first `#hiddenCount` keys that the sight hides. That list grows when a part is opened. */
+  #hidden: Set<number> | undefined;
+  #hiddenCount = 0;
+  readonly #clusters: (UpstreamCluster | undefined)[] = [];
+  readonly #plans = new Map<Destination, ForwardPlan>();
+
+  constructor(mesh: MeshView, workload: number | undefined, book: ClusterBook) {
+    const local = workload === undefined ? undefined : mesh.snapshot.workloads[workload];
+    this.mesh = mesh;
+    this.#sight = local ?? mesh.snapshot.host;
+    this.#listeners = local?.listeners;
+    this.workload = workload;
+    this.telemetry = (local ?? mesh.snapshot.host).telemetry;
+    this.identity = local?.identity ?? mesh.snapshot.host.identity;
+    this.outboundPort = local?.outboundPort;
+    this.name = local === undefined ? NO_WORKLOAD : `workload ${local.namespace}/${local.name}`;
+    this.party =
+      local === undefined
+        ? { ...UNKNOWN_PARTY, principal: this.identity }
+        : partyOf(local.name, local.namespace, local.identity, local.labels);
+    this.#book = book;
+  }
+
+  /** What becomes of calls to what it does not see. */
+  get outboundPolicy(): Snapshot["outboundPolicy"] {
+    return this.#sight.outboundPolicy ?? this.mesh.snapshot.outboundPolicy;
+  }
+
+  /** Where its Sidecar has it find services at that place. */
+  listenerAt({ address, port }: OriginalDestination): EgressListener | undefined {
+    return this.#listeners?.find((one) => one.port === port && one.address === address);
+  }
+
+  /** There are services that it does not see. */
+  get isLimited(): boolean {
+    return this.#sight.hides !== undefined;
+  }
+
+  /** `service`: index into the snapshot's; `port`: the service's own. */
+  isBlindTo({ service, port }: Pick<ServiceAt, "service" | "port">): boolean {
+    const { hides } = this.#sight;
+    if (hides === undefined) return false;
+    this.#hidden ??= new Set();
+    while (this.#hiddenCount < hides.length) this.#hidden.add(hides[this.#hiddenCount++] as number);
+    return this.#hidden.has(hiddenKey(service, port));
+  }
+
+  cluster(index: number): UpstreamCluster | undefined {
+    const known = this.#clusters[index];
+    if (known !== undefined) return known;
+    const { snapshot } = this.mesh;
+    const cluster = snapshot.clusters[index];
+    if (cluster === undefined) return undefined;
+    const view = () => clusterView(this.mesh, cluster, this.identity, this.#book.names);
+    const made = this.#book.get(this.identity, clusterKeyOf(cluster), view);
+    this.#clusters[index] = made;
+    return made;
+  }
+
+  /** As a connection is carried that asks for this name. */
+  clusterFor(index: number, serverName: string | undefined): UpstreamCluster | undefined {
+    const cluster = this.cluster(index);
+    const goesByName = this.mesh.snapshot.clusters[index]?.goesByName === true;
+    if (cluster === undefined || !goesByName || serverName === undefined) return cluster;
+    const { differs } = cluster.view;
+    const key = `${clusterKeyOf(cluster.view)} named ${serverName}`;
+    return this.#book.get(
+      this.identity,
+      key,
+      () => differs?.view({ host: serverName }) ?? cluster.view,
+    );
+  }
+
+  /** One endpoint of it, at another of its addresses. */
+  clusterAt(
+    index: number,
+    only: { readonly id: string; readonly address: string },
+  ): UpstreamCluster | undefined {
+    const cluster = this.mesh.snapshot.clusters[index];
+    if (cluster === undefined) return undefined;
+    const key = `${clusterKeyOf(cluster)} ${only.id} ${only.address}`;
+    return this.#book.get(this.identity, key, () =>
+      clusterView(this.mesh, cluster, this.identity, this.#book.names, { only }),
+    );
+  }
+
+  /** The same way as a request takes it whose Host, or protocol, decides how its server is dialled. */
+  planFor(plan: ForwardPlan, authority: string, isHttp2: boolean): ForwardPlan {
+    const view = plan.cluster?.view;
+    const differs = view?.differs;
+    if (view === undefined || differs === undefined) return plan;
+    const said = hostOf(plan.rewrite?.authority ?? authority).replace(/^\[(.*)\]$/, "$1");
+    const host = differs.byHost && said !== view.serverName ? said : "";
+    const asked = { host: host || undefined, isHttp2: differs.byProtocol && isHttp2 };
+    if (asked.host === undefined && !asked.isHttp2) return plan;
+    const place = `${view.only?.id} ${view.only?.address}`;
+    const key = `${clusterKeyOf(view)} ${place} for ${asked.isHttp2} ${host}`;
+    const cluster = this.#book.get(this.identity, key, () => differs.view(asked));
+    const id = plan.pinned?.endpoint.id;
+    return { ...plan, cluster, pinned: cluster.view.targets.find((one) => one.endpoint.id === id) };
+  }
+
+  plan(route: HttpRoute, destination: Destination): ForwardPlan | undefined {
+    const known = this.#plans.get(destination);
+    if (known !== undefined) return known;
+    if (route.action.is !== "forward") return undefined;
+    const cluster =
+      destination.cluster === undefined ? undefined : this.cluster(destination.cluster);
+    const plan = forwardPlan(route, route.action, destination, cluster);
+    const version = this.#versionOf(destination);
+    const made = version === undefined ? plan : { ...plan, version };
+    this.#plans.set(destination, made);
+    return made;
+  }
+
+  #versionOf({ rollout }: Destination): VersionCount | undefined {
+    const guard = rollout && this.mesh.guard(rollout.at);
+    return rollout?.to === undefined ? guard?.now : guard?.before;
+  }
+}
+
+/** Tasks count under the name of their TaskWorkload, as Istio's pods do under their Deployment's: a new task adds no series. */
+export function partyOf(
+  name: string,
+  namespace: string,
+  identity: string | undefined,
+  labels: Labels,
+): Party {
+  const workload = taskWorkloadOf(name, labels) ?? name;
+  return {
+    workload,
+    namespace,
+    principal: identity ?? "unknown",
+    app: labels["app"] ?? labels["service.istio.io/canonical-name"] ?? workload,
+    version: labels["version"] ?? labels["service.istio.io/canonical-revision"] ?? "unknown",
+  };
+}
+
+function onlyOne(workloads: readonly { readonly identity: string }[]): string | undefined {
+  const [first] = workloads;
+  return workloads.every(({ identity }) => identity === first?.identity)
+    ? first?.identity
+    : undefined;
+}

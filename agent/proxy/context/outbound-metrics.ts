@@ -1,0 +1,48 @@
+// Metrics of requests that this host sends on, for a program or as a gateway: one family for each endpoint, and one for what reached none.
+import { CallerFamilies } from "../../observe/metrics/caller-families.ts";
+import {
+  type Party,
+  RequestFamily,
+  type Traffic,
+  UNKNOWN_PARTY,
+} from "../../observe/metrics/request-metrics.ts";
+import type { Exchange } from "../http/exchange.ts";
+import type { Target } from "../upstream/http-upstream.ts";
+import { endpointParty } from "./destination.ts";
+import type { Plane } from "./proxy-context.ts";
+
+const STRANGER = { host: "unknown", name: "PassthroughCluster", namespace: "unknown" };
+
+export class OutboundFamilies {
+  readonly #plane: Plane;
+  readonly #source: Party;
+  #withoutTarget: RequestFamily | undefined;
+
+  constructor(plane: Plane, source: Party) {
+    this.#plane = plane;
+    this.#source = source;
+  }
+
+  /** `asked`: the service that the client meant, where that is known without a route. */
+  of({ target, plan }: Exchange, asked: Traffic["service"] | undefined): RequestFamily {
+    if (target === undefined) {
+      this.#withoutTarget ??= this.#make(undefined, asked);
+      return this.#withoutTarget;
+    }
+    target.requestFamilies ??= new CallerFamilies();
+    const families = target.requestFamilies;
+    return (
+      families.get(this.#source) ?? families.add(this.#make(target, plan?.cluster?.view.service))
+    );
+  }
+
+  #make(target: Target | undefined, service: Traffic["service"] | undefined): RequestFamily {
+    return new RequestFamily(this.#plane.deps.metrics, {
+      reporter: "source",
+      source: this.#source,
+      destination: target === undefined ? UNKNOWN_PARTY : endpointParty(target),
+      service: service ?? STRANGER,
+      security: target === undefined ? "unknown" : target.endpoint.mesh ? "mutual_tls" : "none",
+    });
+  }
+}

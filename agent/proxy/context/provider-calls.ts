@@ -1,0 +1,35 @@
+// The agent's own requests to a provider of the MeshConfig: an outside authority or a collector. They go to the service's cluster under a
+// workload's identity, so mTLS, balancing and DestinationRules apply. Routes, Sidecars and Telemetry do not: a namespace's writer controls those,
+// and could answer a check or read its headers.
+import type { Stream } from "../../base/net/net.ts";
+import { callerOfProgram } from "../connection/callers.ts";
+import { unreportedRole } from "../filters/mirror.ts";
+import { HttpConnection } from "../http/http-connection.ts";
+import { type ForwardPlan, plainPlan } from "../http/request/traffic-plan.ts";
+import type { ClientView } from "./mesh-view.ts";
+import type { Plane } from "./proxy-context.ts";
+
+interface Provider {
+  readonly name: string;
+  readonly host: string;
+  readonly port: number;
+  readonly form: string;
+}
+
+/** Claims room for one connection, and returns the function that serves it; call that at once. A string says why the provider cannot be called. */
+export function wayToProvider(
+  { context }: Pick<Plane, "context">,
+  client: ClientView,
+  { name, host, port, form }: Provider,
+  retry?: ForwardPlan["retry"],
+): ((stream: Stream) => void) | string {
+  const { tables, snapshot } = client.mesh;
+  const at = tables.serviceByHost(host, port);
+  const found = at && snapshot.services[at.service]?.ports[at.portIndex];
+  if (found === undefined) return "its service is gone";
+  const cluster = client.cluster(tables.clusterFor(client.workload, found));
+  const plan = client.planFor({ ...plainPlan(name, cluster), retry }, host, form === "grpc");
+  if (!context.claimRoom(callerOfProgram(context.shares, client)))
+    return "connection limit reached";
+  return (stream) => void new HttpConnection(stream, unreportedRole(plan), context);
+}

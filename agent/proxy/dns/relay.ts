@@ -1,0 +1,77 @@
+// A DNS connection that asks for more than one answer, or for none, is the resolver's own affair: zone transfers (RFC 5936), updates (RFC 2136), keys
+// (RFC 2930). It is carried to the resolver that the program meant, byte for byte.
+import type { CloseReason, Network, Stream, StreamHandler } from "../../base/net/net.ts";
+import { DNS_PORT } from "../../protocol/dns.ts";
+
+const NOTHING = new Uint8Array(0);
+
+/** One of its two streams, and what waits to be written there. */
+class Side implements StreamHandler {
+  readonly #onOver: () => void;
+  stream: Stream | undefined;
+  other: Side | undefined;
+  #unsent = NOTHING;
+  /** Once all of it is written. */
+  #then: "go on" | "end" | "close" = "go on";
+
+  constructor(onOver: () => void) {
+    this.#onOver = onOver;
+  }
+
+  send(bytes: Uint8Array): void {
+    const all = new Uint8Array(this.#unsent.length + bytes.length);
+    all.set(this.#unsent);
+    all.set(bytes, this.#unsent.length);
+    this.#unsent = all;
+    this.#flush();
+  }
+
+  finish(how: "end" | "close"): void {
+    this.#then = how;
+    this.#flush();
+  }
+
+  #flush(): void {
+    const { stream, other } = this;
+    const taken = stream?.isOpen === true ? stream.write(this.#unsent, 0, this.#unsent.length) : 0;
+    this.#unsent = this.#unsent.slice(taken);
+    if (this.#unsent.length > 0) other?.stream?.pause();
+    else if (this.#then === "go on") other?.stream?.resume();
+    else if (this.#then === "end") stream?.endWrite();
+    else stream?.close();
+  }
+
+  onOpen(stream: Stream): void {
+    this.stream = stream;
+    this.#flush();
+  }
+  onData(_stream: Stream, bytes: Uint8Array, start: number, end: number): void {
+    this.other?.send(bytes.subarray(start, end));
+  }
+  onWritable(): void {
+    this.#flush();
+  }
+  onEnd(): void {
+    this.other?.finish("end");
+  }
+  onClose(_stream: Stream, reason: CloseReason): void {
+    if (reason.is === "ended") this.other?.finish("close");
+    else this.other?.stream?.reset();
+    this.#onOver();
+  }
+}
+
+/** Takes `stream` over; `received`: what came on it already. `onOver` is called once or twice. */
+export function relayNames(
+  network: Pick<Network, "dial">,
+  stream: Stream,
+  { resolver, received }: { readonly resolver: string; readonly received: Uint8Array },
+  onOver: () => void,
+): void {
+  const [down, up] = [new Side(onOver), new Side(onOver)];
+  Object.assign(down, { stream, other: up });
+  up.other = down;
+  stream.handler = down;
+  up.stream = network.dial({ is: "plain", address: resolver, port: DNS_PORT }, up);
+  up.send(received);
+}

@@ -1,0 +1,305 @@
+import { describe, expect, test } from "bun:test";
+import { decode, encode } from "dns-packet";
+import fc from "fast-check";
+import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
+import { serverWorkload, service } from "../../../test/support/mesh/mesh-fixture.ts";
+import { answering, question } from "../../../test/support/network/dns-messages.ts";
+import { type ForwardEvents, RESOLVER_TIMEOUT_MS } from "./forwarder.ts";
+import { FORWARDS_MAX, MESH_NAME_TTL_SECONDS, NameServer, namesOf } from "./server.ts";
+
+const RESOLVERS = ["10.0.0.1", "10.0.0.2"];
+const REVIEWS = { vip4: "240.240.0.7", vip6: "2001:2::7" };
+
+interface Sent {
+  readonly resolver: string;
+  readonly transport: string;
+  readonly events: ForwardEvents;
+  readonly message: Buffer;
+  isClosed: boolean;
+}
+
+function setUp(hasIpv6 = true, standIns = RESOLVERS) {
+  const clock = new VirtualClock();
+  const sent: Sent[] = [];
+  let id = 100;
+  const names = new NameServer(
+    { standIns, searchDomains: ["corp.example"], hasIpv6 },
+    {
+      resolveName: (name) => (name === "reviews" ? REVIEWS : "not_ours"),
+      timers: clock,
+      randomId: () => id++,
+      forwarders: {
+        open(resolver, transport, events) {
+          let entry: Sent | undefined;
+          return {
+            send: (message) => {
+              entry = {
+                resolver,
+                transport,
+                events,
+                message: Buffer.from(message),
+                isClosed: false,
+              };
+              sent.push(entry);
+            },
+            close: () => {
+              if (entry !== undefined) entry.isClosed = true;
+            },
+          };
+        },
+      },
+    },
+  );
+  const replies: Buffer[] = [];
+  const ask = (bytes: Uint8Array, asked = "10.0.0.1"): void =>
+    names.answer(bytes, "udp", asked, (message) => replies.push(Buffer.from(message)));
+  return { clock, sent, names, replies, ask };
+}
+
+const only = <T>(list: readonly T[]): T => {
+  expect(list).toHaveLength(1);
+  return list[0] as T;
+};
+
+describe("names of the mesh", () => {
+  test("are answered at once, by type, with the short TTL and the letters as asked", () => {
+    const { ask, replies, sent } = setUp();
+    ask(question("rEvIeWs"));
+    ask(question("reviews", "AAAA"));
+    const [a, aaaa] = replies.map((reply) => decode(reply));
+    expect(a?.answers).toMatchObject([
+      { name: "rEvIeWs", type: "A", data: "240.240.0.7", ttl: MESH_NAME_TTL_SECONDS },
+    ]);
+    expect(aaaa?.answers).toMatchObject([{ type: "AAAA", data: "2001:2::7" }]);
+    expect(sent).toHaveLength(0);
+  });
+
+  test("have no AAAA on a host that has no IPv6", () => {
+    const { ask, replies } = setUp(false);
+    ask(question("reviews", "AAAA"));
+    expect(decode(only(replies))).toMatchObject({ rcode: "NOERROR", answers: [] });
+  });
+
+  test("have the records of other types that the host's resolver knows; without any they exist all the same", () => {
+    const { ask, replies, sent } = setUp();
+    for (const code of [0, 3, 2]) {
+      ask(question("reviews", "TXT"));
+      const { events, message } = sent.at(-1) as Sent;
+      const answer = answering(message);
+      answer[3] = 0x80 | code;
+      events.onMessage(answer);
+    }
+    const [known, ...unknown] = replies.map((reply) => decode(reply));
+    expect(known?.answers).toHaveLength(1);
+    expect(unknown).toMatchObject([
+      { rcode: "NOERROR", answers: [] },
+      { rcode: "NOERROR", answers: [] },
+    ]);
+  });
+
+  test("come from the snapshot alone, by every name of a service", () => {
+    const service = {
+      host: "reviews.default.mesh",
+      name: "reviews",
+      namespace: "default",
+      names: ["reviews.default.mesh", "reviews"],
+      ...REVIEWS,
+      isExternal: false,
+      ports: [],
+    };
+    const external = { ...service, names: ["api.example.org"], vip4: undefined, vip6: undefined };
+    const resolve = namesOf({ services: [service, external] });
+    expect(resolve("reviews")).toEqual(REVIEWS);
+    expect(resolve("api.example.org")).toBe("not_ours");
+  });
+
+  test("of a host's own services are addresses that a program can listen on", () => {
+    const own = { ...service(), names: ["server"], vip4: "240.240.0.1", vip6: "2001:2::1" };
+    const resolve = namesOf({ services: [own], workloads: [serverWorkload()] });
+    expect(resolve("server")).toEqual({ vip4: "240.240.0.1", vip6: undefined });
+  });
+});
+
+/** A zone by its names' addresses; `*` stands for every name that does not exist, as a conforming server has it. */
+type Zone = Readonly<Record<string, string>>;
+function conforming(zone: Zone): (name: string) => string | undefined {
+  return (name) => {
+    if (zone[name] !== undefined) return zone[name];
+    const isBelowOne = Object.keys(zone).some((one) => name.endsWith(`.${one}`));
+    return isBelowOne ? undefined : zone["*"];
+  };
+}
+
+describe("a mesh name with a search domain behind it", () => {
+  const NAME = "reviews.corp.example";
+  function addressOf(find: (name: string) => string | undefined, type: "A" | "AAAA" = "A") {
+    const { ask, sent, replies } = setUp(true, []);
+    ask(question(NAME, type));
+    for (let at = 0; at < sent.length; at++) {
+      const { message, events } = sent[at] as Sent;
+      const asked = decode(message).questions?.[0];
+      const found = asked?.type === "A" ? find(asked.name) : undefined;
+      const answer = answering(message, found);
+      if (found === undefined) answer[3] = 0x80 | 3; // whose records do not count then
+      events.onMessage(found === undefined ? withoutRecords(answer) : answer);
+    }
+    const answer = decode(only(replies));
+    const code = (answer.flags ?? 0) & 15;
+    return answer.answers?.map((one) => ("data" in one ? one.data : "")).join() || `code ${code}`;
+  }
+  const withoutRecords = (answer: Buffer): Buffer => {
+    const { id, questions } = decode(answer);
+    return encode({ type: "response", id: id ?? 0, flags: 0x183, questions: questions ?? [] });
+  };
+
+  test.each([
+    ["is the mesh's where the zone has no such name", conforming({}), "240.240.0.7"],
+    ["is the mesh's where a wildcard answers", conforming({ "*": "10.0.0.1" }), "240.240.0.7"],
+    [
+      "is the zone's where it has that name",
+      conforming({ "*": "10.0.0.1", [NAME]: "10.0.0.9" }),
+      "10.0.0.9",
+    ],
+    [
+      "also where that has the wildcard's address",
+      conforming({ "*": "10.0.0.1", [NAME]: "10.0.0.1" }),
+      "10.0.0.1",
+    ],
+    [
+      "and where the resolver answers for the whole zone, whatever is in it",
+      (name: string) => (name === NAME ? "10.0.0.9" : "10.0.0.1"),
+      "10.0.0.9",
+    ],
+  ])("%s", (_, find, expected) => {
+    expect(addressOf(find)).toBe(expected);
+  });
+
+  test("is the mesh's where a wildcard hands out addresses in turn", () => {
+    let turn = 0;
+    expect(addressOf(() => `10.0.0.${++turn}`)).toBe("240.240.0.7");
+  });
+
+  test("has no AAAA of the mesh where the zone has the name with an A", () => {
+    expect(addressOf(conforming({ [NAME]: "10.0.0.9" }), "AAAA")).toBe("code 3");
+  });
+});
+
+describe("other names", () => {
+  test("go to the resolver that was asked, byte for byte but the id, and the answer comes back the same way", () => {
+    const { ask, sent, replies } = setUp();
+    const query = question("example.org", "A", {
+      additionals: [
+        {
+          type: "OPT",
+          name: ".",
+          udpPayloadSize: 1400,
+          extendedRcode: 0,
+          ednsVersion: 0,
+          flags: 0,
+          flag_do: true,
+          options: [],
+        },
+      ],
+    });
+    ask(query, "10.0.0.2");
+    const out = only(sent);
+    expect(out.resolver).toBe("10.0.0.2");
+    expect(out.message.readUInt16BE(0)).toBe(100);
+    expect(out.message.subarray(2)).toEqual(query.subarray(2));
+    const answer = answering(out.message);
+    out.events.onMessage(answer);
+    expect(only(replies).readUInt16BE(0)).toBe(7);
+    expect(only(replies).subarray(2)).toEqual(answer.subarray(2));
+    expect(out.isClosed).toBe(true);
+  });
+
+  test("an update of a zone goes to its server and to no other, and may be answered without its question", () => {
+    const { ask, sent, replies, clock } = setUp();
+    const update = question("corp.example");
+    update.writeUInt16BE(0x2800, 2);
+    ask(update, "10.0.0.2");
+    const { message, events } = only(sent);
+    expect(message.subarray(2)).toEqual(update.subarray(2));
+    const done = Buffer.alloc(12);
+    done.writeUInt16BE(message.readUInt16BE(0), 0);
+    done.writeUInt16BE(0xa800, 2);
+    events.onMessage(done);
+    expect(only(replies).readUInt16BE(0)).toBe(7);
+    ask(update, "10.0.0.2");
+    clock.pass(2 * RESOLVER_TIMEOUT_MS);
+    expect(sent.map(({ resolver }) => resolver)).toEqual(["10.0.0.2", "10.0.0.2"]);
+  });
+
+  test("a forged answer is not believed: wrong id, other question, other letters, or a query", () => {
+    const { ask, sent, replies, clock } = setUp();
+    ask(question("eXample.org"));
+    const out = only(sent);
+    const good = answering(out.message);
+    const wrongId = Buffer.from(good);
+    wrongId.writeUInt16BE(101, 0);
+    const noResponse = Buffer.from(good);
+    noResponse.writeUInt16BE(0x0100, 2);
+    const otherLetters = Buffer.from(good);
+    otherLetters.write("Example", 13, "latin1");
+    for (const forged of [wrongId, noResponse, otherLetters, Buffer.alloc(0), good.subarray(0, 14)])
+      out.events.onMessage(forged);
+    expect(replies).toHaveLength(0);
+    clock.pass(10);
+    out.events.onMessage(good);
+    expect(replies).toHaveLength(1);
+  });
+
+  test("a silent resolver is passed over after its time, and with none left the answer is SERVFAIL", () => {
+    const { ask, sent, replies, clock, names } = setUp();
+    ask(question("example.org"));
+    clock.pass(RESOLVER_TIMEOUT_MS);
+    expect(sent.map(({ resolver, isClosed }) => [resolver, isClosed])).toEqual([
+      ["10.0.0.1", true],
+      ["10.0.0.2", false],
+    ]);
+    expect(sent[0]?.message.readUInt16BE(0)).not.toBe(sent[1]?.message.readUInt16BE(0));
+    clock.pass(RESOLVER_TIMEOUT_MS);
+    expect(decode(only(replies))).toMatchObject({ rcode: "SERVFAIL", id: 7 });
+    expect(names.pending).toBe(0);
+    sent[1]?.events.onMessage(answering(sent[1].message));
+    expect(replies).toHaveLength(1);
+  });
+
+  test("nobody stands in for a resolver of this host, or one that may have names of its own: it gets the time that it needs", () => {
+    const { ask, sent, replies, clock } = setUp(true, []);
+    ask(question("example.org"), "127.0.0.1");
+    clock.pass(2 * RESOLVER_TIMEOUT_MS);
+    expect([only(sent).resolver, replies.length]).toEqual(["127.0.0.1", 0]);
+  });
+
+  test("a resolver that refuses is passed over at once", () => {
+    const { ask, sent } = setUp();
+    ask(question("example.org"));
+    sent[0]?.events.onFailed();
+    expect(sent[1]?.resolver).toBe("10.0.0.2");
+  });
+
+  test("questions under way are bounded, and the oldest gives way: names that nobody answers keep no other name out", () => {
+    const { ask, sent, replies, names } = setUp();
+    for (let i = 0; i <= FORWARDS_MAX; i++) ask(question(`n${i}.example.org`));
+    expect(sent.map(({ isClosed }) => isClosed)).toEqual([
+      true,
+      ...Array(FORWARDS_MAX).fill(false),
+    ]);
+    expect(decode(only(replies)).id).toBe(7);
+    expect(names.counts.failed).toBe(1);
+  });
+
+  test("nonsense gets no answer, and never throws", () => {
+    const { names } = setUp();
+    fc.assert(
+      fc.property(fc.uint8Array({ maxLength: 600 }), (bytes) => {
+        names.answer(bytes, "udp", "10.0.0.1", () => {});
+      }),
+    );
+    const { ask, sent, replies } = setUp();
+    ask(answering(question("reviews")));
+    ask(Buffer.from("hello"));
+    expect([sent.length, replies.length]).toEqual([0, 0]);
+  });
+});

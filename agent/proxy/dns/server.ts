@@ -1,0 +1,251 @@
+// The agent as its host's resolver: names of the mesh from the snapshot, everything else to the resolvers that were asked, as
+// it came. It needs no server: with all of them gone, names resolve as before. RFC 1035; RFC 5452 (ids and ports nobody guesses).
+import type { Timers } from "../../base/clock.ts";
+import { labelOf, type Part } from "../../policy/lookup/snapshot-parts.ts";
+import { idsAt, type PackedTable, readRow } from "../../policy/packed-table.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
+import { type DnsQuery, parseQuery, writeAnswer } from "../../protocol/dns.ts";
+import { type Forwarders, RESOLVER_TIMEOUT_MS, ResolverExchange } from "./forwarder.ts";
+import { ZoneNames } from "./zone-names.ts";
+
+/** Seconds a program may keep a service's virtual IP. It is stable, so this only says how fast a new or deleted name is seen. */
+export const MESH_NAME_TTL_SECONDS = 5;
+/** Queries on their way to resolvers, over all programs of the host. One more ends the oldest, which is answered SERVFAIL: a program that
+ *  asks for names nobody answers delays itself, not the others. */
+export const FORWARDS_MAX = 512;
+/** A resolver that nobody stands in for may take long: it asks others in turn. Programs ask again after 5 s (resolv.conf(5)), and of the next one. */
+export const ALONE_TIMEOUT_MS = 10_000;
+const HEADER_BYTES = 12;
+const NXDOMAIN = 3;
+
+export interface ServiceAddresses {
+  readonly vip4: string | undefined;
+  readonly vip6: string | undefined;
+}
+/** `name` is lower case, without final dot. */
+export type ResolveName = (name: string) => ServiceAddresses | "not_ours";
+
+/** May change at any time: it is read at each question. */
+export interface NameServerConfig {
+  /** Resolvers of other hosts in resolv.conf, in its order: any of them may answer a question to another one. */
+  readonly standIns: readonly string[];
+  /** Lower case, without final dot: programs append them to what they are asked for (resolv.conf(5)). */
+  readonly searchDomains: readonly string[];
+  readonly hasIpv6: boolean;
+}
+export interface NameServerDeps {
+  readonly resolveName: ResolveName;
+  readonly forwarders: Forwarders;
+  readonly timers: Timers;
+  /** 16 bits from a cryptographic source. */
+  randomId(): number;
+}
+
+export interface NameCounts {
+  mesh: number;
+  forwarded: number;
+  /** No resolver answered in time, or too many questions at once. */
+  failed: number;
+  /** Not a query, or not readable as one. */
+  ignored: number;
+}
+
+export type Reply = (message: Uint8Array) => void;
+
+export class NameServer {
+  readonly counts: NameCounts = { mesh: 0, forwarded: 0, failed: 0, ignored: 0 };
+  readonly #config: NameServerConfig;
+  readonly #deps: NameServerDeps;
+  readonly #zones: ZoneNames;
+  /** In the order they came. */
+  readonly #forwards = new Set<{ giveUp(): void }>();
+
+  constructor(config: NameServerConfig, deps: NameServerDeps) {
+    this.#config = config;
+    this.#deps = deps;
+    this.#zones = new ZoneNames(deps);
+  }
+
+  get pending(): number {
+    return this.#forwards.size;
+  }
+
+  /** `asked` is the resolver that the program meant: it is tried first. The bytes are read during the call only; `reply`
+   *  follows once, now or later, or never for what is no query or what no resolver answers. */
+  answer(bytes: Uint8Array, transport: "udp" | "tcp", asked: string, reply: Reply): void {
+    const query = parseQuery(bytes, 0, bytes.length);
+    const questionEnd = findQuestionEnd(bytes);
+    if (questionEnd === undefined) {
+      this.counts.ignored++;
+      return;
+    }
+    const question: Question = {
+      bytes: new Uint8Array(bytes),
+      ...{ questionEnd, transport, reply },
+      query: query.ok ? query.value : undefined,
+      // What is no question may be an update of a zone: it is meant for one server.
+      resolvers: query.ok ? this.#order(asked) : [asked],
+    };
+    const ours = query.ok && query.value.isPlain ? this.#find(query.value.name) : undefined;
+    if (query.ok && ours !== undefined) this.#answerOurs(question, query.value, ours);
+    else this.#forward(question);
+  }
+
+  #find(name: string): Found | undefined {
+    const found = this.#deps.resolveName(name);
+    if (found !== "not_ours") return { addresses: found, isAppended: false };
+    for (const domain of this.#config.searchDomains) {
+      if (!name.endsWith(`.${domain}`)) continue;
+      const addresses = this.#deps.resolveName(name.slice(0, -domain.length - 1));
+      if (addresses !== "not_ours") return { addresses, isAppended: true };
+    }
+    return undefined;
+  }
+
+  /** Addresses come from the mesh alone, where the name is not another one's. For other records the host's resolver is asked; and a name that has an
+   *  address exists, or programs and caches would take "no such name" for an answer about its addresses too (RFC 8020). */
+  #answerOurs(question: Question, query: DnsQuery, { addresses, isAppended }: Found): void {
+    const { transport, reply } = question;
+    const fromMesh = (found: readonly string[]): void => {
+      this.counts.mesh++;
+      const answer = {
+        is: "addresses",
+        addresses: found,
+        ttlSeconds: MESH_NAME_TTL_SECONDS,
+      } as const;
+      reply(writeAnswer(query, answer, transport));
+    };
+    if (query.type === "other") {
+      const exists = (message: Uint8Array): void => {
+        const code = (message[3] as number) & 15;
+        if (code === NXDOMAIN || (code !== 0 && !isAppended)) fromMesh([]);
+        else reply(message);
+      };
+      this.#forward({ ...question, reply: exists });
+      return;
+    }
+    const vip6 = this.#config.hasIpv6 ? addresses.vip6 : undefined;
+    const address = query.type === "A" ? addresses.vip4 : vip6;
+    const found = address === undefined ? [] : [address];
+    if (!isAppended) fromMesh(found);
+    else
+      this.#zones.ask(query.name, question.resolvers, (inZone) => {
+        if (inZone === "absent") fromMesh(found);
+        else this.#forward(question);
+      });
+  }
+
+  #order(asked: string): readonly string[] {
+    return [asked, ...this.#config.standIns.filter((resolver) => resolver !== asked)];
+  }
+
+  #forward({ bytes, questionEnd, transport, query, resolvers, reply }: Question): void {
+    const [oldest] = this.#forwards;
+    if (this.#forwards.size >= FORWARDS_MAX) oldest?.giveUp();
+    const isAlone = resolvers.length === 1;
+    let exchange: ResolverExchange | undefined;
+    const forward = {
+      giveUp: (): void => {
+        exchange?.cancel();
+        this.#forwards.delete(forward);
+        this.counts.failed++;
+        if (query !== undefined) reply(writeAnswer(query, { is: "server_failure" }, transport));
+      },
+    };
+    this.#forwards.add(forward);
+    const ask = (turn: number): void => {
+      const resolver = resolvers[turn];
+      if (resolver === undefined) {
+        forward.giveUp();
+        return;
+      }
+      exchange = new ResolverExchange(bytes, questionEnd, this.#deps.randomId(), {
+        timers: this.#deps.timers,
+        timeoutMs: isAlone ? ALONE_TIMEOUT_MS : RESOLVER_TIMEOUT_MS,
+        next: () => ask(turn + 1),
+        done: (message) => {
+          this.#forwards.delete(forward);
+          this.counts.forwarded++;
+          reply(message);
+        },
+      });
+      exchange.begin((events) => this.#deps.forwarders.open(resolver, transport, events));
+    };
+    ask(0);
+  }
+}
+
+interface Question {
+  readonly bytes: Uint8Array;
+  readonly questionEnd: number;
+  readonly transport: "udp" | "tcp";
+  /** Undefined: only the question itself can be read. */
+  readonly query: DnsQuery | undefined;
+  readonly resolvers: readonly string[];
+  readonly reply: Reply;
+}
+
+interface Found {
+  readonly addresses: ServiceAddresses;
+  /** With a search domain behind it. */
+  readonly isAppended: boolean;
+}
+
+/** End of the one question; undefined: no query with one question. Reads no further: what follows is the resolver's to judge. */
+function findQuestionEnd(bytes: Uint8Array): number | undefined {
+  if (bytes.length < HEADER_BYTES + 5 || ((bytes[2] as number) & 0x80) !== 0) return undefined;
+  if (bytes[4] !== 0 || bytes[5] !== 1) return undefined;
+  let at = HEADER_BYTES;
+  for (;;) {
+    const length = bytes[at];
+    if (length === undefined || length > 63) return undefined;
+    at += length + 1;
+    if (length === 0) break;
+  }
+  return at + 4 <= bytes.length ? at + 4 : undefined;
+}
+
+/** Names as this host sees them. Made once per snapshot. A program may listen on its own name: the kernel lets it bind the IPv4 address, which is local
+ *  to every host, but no IPv6 address that no interface has. So a service of this host has none here. */
+export function namesOf({
+  services,
+  workloads = [],
+  parts,
+}: Pick<Snapshot, "services" | "parts"> & Partial<Pick<Snapshot, "workloads">>): ResolveName {
+  const table = new Map<string, ServiceAddresses>();
+  const own = new Set(
+    workloads.flatMap(({ ports }) =>
+      ports.flatMap((port) => port.services.map(({ service }) => service)),
+    ),
+  );
+  for (const [at, service] of services.entries()) {
+    if (service.vip4 === undefined && service.vip6 === undefined) continue;
+    // The first service of a name keeps it: the compiler orders them.
+    for (const name of service.names) {
+      if (!table.has(name))
+        table.set(name, { vip4: service.vip4, vip6: own.has(at) ? undefined : service.vip6 });
+    }
+  }
+  const packed = parts && packedNames(parts.table);
+  return (name) => table.get(name) ?? packed?.(name) ?? "not_ours";
+}
+
+/** Parts whose names are kept unpacked. Programs may resolve thousands of names that they never dial. */
+const PARTS_MAX = 256;
+
+function packedNames(table: PackedTable): ResolveName {
+  const byPart = new Map<number, ResolveName>();
+  return (name) => {
+    for (const id of idsAt(table, labelOf(name))) {
+      let resolve = byPart.get(id);
+      if (resolve === undefined) {
+        resolve = namesOf({ services: readRow<Part>(table, id)?.services ?? [] });
+        if (byPart.size >= PARTS_MAX) byPart.clear();
+        byPart.set(id, resolve);
+      }
+      const found = resolve(name);
+      if (found !== "not_ours") return found;
+    }
+    return "not_ours";
+  };
+}

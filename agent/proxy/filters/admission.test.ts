@@ -1,0 +1,53 @@
+// What policies ask of the way a request came: from the bytes of its head, and from the address that was dialled.
+import { expect, test } from "bun:test";
+import { answering, app, ask, ok } from "../../../test/support/http/http-conversation.ts";
+import { MeshFixture, serverWith } from "../../../test/support/mesh/mesh-fixture.ts";
+import type { AuthorizationRule } from "../../policy/authorization-rules.ts";
+import type { InboundPort } from "../../policy/snapshot.ts";
+
+const EVERYBODY: AuthorizationRule = { from: [], to: [], when: [] };
+
+/** Of a DENY policy of that rule. */
+function isDenied(
+  rule: Partial<AuthorizationRule>,
+  fields: readonly string[],
+  port: Partial<InboundPort> = {},
+): boolean {
+  const mesh = new MeshFixture();
+  const deny = [{ policy: "default/deny", rules: [{ ...EVERYBODY, ...rule }] }];
+  mesh.swapServer(serverWith(port, { authorization: { deny, allow: [] } }));
+  app(
+    mesh,
+    answering(() => ok()),
+  );
+  const head = ["GET / HTTP/1.1", "host: Server", ...fields, "", ""].join("\r\n");
+  return ask(mesh, head).startsWith("HTTP/1.1 403 ");
+}
+
+test("lines of one field are one value, joined by a comma without a space", () => {
+  const when = [{ key: { is: "header", name: "x" }, values: ["1,2"] }] as const;
+  expect(isDenied({ when }, ["x: 1", "X: 2"])).toBe(true);
+  expect(isDenied({ when }, ["x: 1, 2"])).toBe(false);
+});
+
+test("the first trusted proxy says where a request began, and nobody does where none is trusted", () => {
+  const from = [{ remoteIpBlocks: ["192.0.2.0/24"] }];
+  const forwarded = ["x-forwarded-for: 127.0.0.1", "x-forwarded-for: 192.0.2.7"];
+  expect(isDenied({ from }, forwarded, { trustedProxies: 1 })).toBe(true);
+  expect(isDenied({ from }, forwarded)).toBe(false);
+  expect(isDenied({ from: [{ remoteIpBlocks: ["10.0.0.1"] }] }, forwarded)).toBe(true);
+});
+
+test("destination.ip is what the caller dialled, also where the app listens on loopback alone", () => {
+  const dialled = (values: string[]) => ({
+    when: [{ key: { is: "destination.ip" } as const, values }],
+  });
+  const loopback = { appAddress: "127.0.0.1" };
+  expect(isDenied(dialled(["10.0.0.2"]), [], loopback)).toBe(true);
+  expect(isDenied(dialled(["127.0.0.1"]), [], loopback)).toBe(false);
+});
+
+test("the host is asked for without regard to case", () => {
+  const key = { is: "header", name: ":authority" } as const;
+  expect(isDenied({ when: [{ key, values: ["server"] }] }, [])).toBe(true);
+});

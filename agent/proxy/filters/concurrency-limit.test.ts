@@ -1,0 +1,197 @@
+// An app that can work on a few requests at once, and its callers: through the real data path, in virtual time.
+import { expect, test } from "bun:test";
+import { TextEnd } from "../../../test/support/base/text-stream.ts";
+import { app, ok, settle } from "../../../test/support/http/http-conversation.ts";
+import {
+  CLIENT_ID,
+  MeshFixture,
+  serverWith,
+  serverWorkload,
+  VIP,
+} from "../../../test/support/mesh/mesh-fixture.ts";
+import type { ConcurrencyLimit } from "../../policy/snapshot.ts";
+
+const ANSWER_MS = 100;
+const GET = "GET / HTTP/1.1\r\nhost: server\r\n\r\n";
+const LIMIT: ConcurrencyLimit = {
+  name: "default/server",
+  maxRequests: 2,
+  queueRequests: 20,
+  queueMs: 5_000,
+  weights: [],
+  slot: 500,
+  places: Array.from({ length: 16 }, (_, i) => 505 + 5 * i),
+};
+/** So that no two callers of a test come to the same one. */
+const MANY_PLACES = Array.from({ length: 61 }, (_, i) => 505 + 5 * i);
+
+/** The app answers each request after ANSWER_MS, however many there are. `most`: that it saw at once. */
+function serving(limit: Partial<ConcurrencyLimit> = {}) {
+  const mesh = new MeshFixture();
+  mesh.swapServer({ workloads: [serverWorkload({ concurrencyLimit: { ...LIMIT, ...limit } })] });
+  const seen = { most: 0, now: 0 };
+  app(mesh, (end) => {
+    if (!end.text.endsWith("\r\n\r\n")) return undefined;
+    const isSlow = end.take().startsWith("GET /slow ");
+    seen.most = Math.max(seen.most, ++seen.now);
+    mesh.clock.after(isSlow ? 30 * ANSWER_MS : ANSWER_MS, () => {
+      seen.now--;
+      end.send(ok());
+    });
+    return undefined;
+  });
+  return { mesh, seen };
+}
+
+/** Asks once, on a connection of its own: in plaintext from that address, or as the mesh's client. */
+function ask(mesh: MeshFixture, from?: string, text = GET): TextEnd {
+  const end = new TextEnd();
+  if (from === undefined) end.attach(mesh.client.dialOut({ address: VIP, port: 80 }, end));
+  else
+    end.attach(mesh.server.arrive(end, { address: from, to: { address: "10.0.0.2", port: 8080 } }));
+  end.send(text);
+  return end;
+}
+const isAnswered = (end: TextEnd): boolean => end.text.startsWith("HTTP/1.1 200 ");
+
+test("the app gets no more at once than it may, and everybody is answered in the end", () => {
+  const { mesh, seen } = serving();
+  const ends = Array.from({ length: 10 }, () => ask(mesh, "10.0.0.7"));
+  settle(mesh, 4 * ANSWER_MS);
+  expect(ends.filter(isAnswered).length).toBeLessThan(10);
+  settle(mesh, 3 * ANSWER_MS);
+  expect([ends.every(isAnswered), seen.most]).toEqual([true, 2]);
+  expect([LIMIT.slot, LIMIT.slot + 1].map((slot) => mesh.server.slots.read(slot))).toEqual([0, 0]);
+});
+
+test("who comes late and asks little is next, before a caller with a long queue", () => {
+  const { mesh } = serving();
+  const greedy = Array.from({ length: 20 }, () => ask(mesh, "10.0.0.7"));
+  settle(mesh, ANSWER_MS / 2);
+  const modest = [ask(mesh), ask(mesh, "10.0.0.8")];
+  settle(mesh, 3 * ANSWER_MS);
+  expect(modest.map(isAnswered)).toEqual([true, true]);
+  expect(greedy.filter(isAnswered).length).toBeLessThan(8);
+});
+
+/** Clients call through one proxy at 10.0.0.9, which adds their address to x-forwarded-for. `claims`: what they write there themselves. */
+const behindProxy = (mesh: MeshFixture, client: string, claims = ""): TextEnd =>
+  ask(mesh, "10.0.0.9", GET.replace("\r\n\r\n", `\r\nx-forwarded-for: ${claims}${client}\r\n\r\n`));
+
+test("behind trusted proxies each client has a share, whatever it writes itself; without them the proxy is one caller", () => {
+  const modestIsNext = (trustedProxies: number | undefined, claim: (i: number) => string) => {
+    const { mesh } = serving();
+    mesh.swapServer(
+      serverWith({ trustedProxies }, { concurrencyLimit: { ...LIMIT, places: MANY_PLACES } }),
+    );
+    const greedy = Array.from({ length: 20 }, (_, i) => behindProxy(mesh, "192.0.2.1", claim(i)));
+    settle(mesh, ANSWER_MS / 2);
+    const modest = behindProxy(mesh, "192.0.2.2");
+    settle(mesh, 3 * ANSWER_MS);
+    expect(greedy.filter(isAnswered).length).toBeLessThan(9);
+    return isAnswered(modest);
+  };
+  expect(modestIsNext(1, () => "")).toBe(true);
+  expect(modestIsNext(1, (i) => `198.51.100.${i}, `)).toBe(true);
+  expect(modestIsNext(undefined, () => "")).toBe(false);
+});
+
+test("a member of the mesh is one caller, whatever x-forwarded-for it sends; a gateway's clients have a share each", () => {
+  const modestIsNext = (gatewayIdentities: readonly string[]) => {
+    const { mesh } = serving();
+    const limits = { concurrencyLimit: { ...LIMIT, places: MANY_PLACES } };
+    mesh.swapServer({ ...serverWith({ trustedProxies: 1 }, limits), gatewayIdentities });
+    const from = (client: string): TextEnd =>
+      ask(mesh, undefined, GET.replace("\r\n\r\n", `\r\nx-forwarded-for: ${client}\r\n\r\n`));
+    for (let i = 0; i < 20; i++) from("192.0.2.1");
+    settle(mesh, ANSWER_MS / 2);
+    const modest = from("192.0.2.2");
+    settle(mesh, 3 * ANSWER_MS);
+    return isAnswered(modest);
+  };
+  expect(modestIsNext([CLIENT_ID])).toBe(true);
+  expect(modestIsNext([])).toBe(false);
+});
+
+test("what does not fit into a caller's queue gets 429, says when to come again, and can be explained", () => {
+  const { mesh } = serving({ queueRequests: 3 });
+  const ends = Array.from({ length: 6 }, () => ask(mesh, "10.0.0.7"));
+  settle(mesh, 20);
+  const refused = ends.filter(({ text }) => text !== "");
+  expect(refused).toHaveLength(1);
+  expect(refused[0]?.text).toMatch(/^HTTP\/1\.1 429 [\s\S]*retry-after: 1\r\n/);
+  expect(refused[0]?.text).toContain("(default/server)");
+  const id = /x-ironmesh-decision: (\S+)/.exec(refused[0]?.text ?? "")?.[1] ?? "";
+  expect(id).not.toBe("");
+});
+
+test("who waits for too long, or hangs up, takes no place", () => {
+  const { mesh, seen } = serving({ maxRequests: 1, queueMs: 150 });
+  const ends = Array.from({ length: 4 }, () => ask(mesh, "10.0.0.7"));
+  ends[1]?.stream?.reset();
+  settle(mesh, 20 * ANSWER_MS);
+  const statuses = ends.map(({ text }) => text.slice(9, 12));
+  expect(statuses.toSorted()).toEqual(["", "200", "200", "429"]);
+  expect(seen.most).toBe(1);
+  expect([LIMIT.slot, LIMIT.slot + 1].map((slot) => mesh.server.slots.read(slot))).toEqual([0, 0]);
+});
+
+test("clients that never end their requests leave the places to others, and count again once they do", () => {
+  const { mesh, seen } = serving();
+  const part = "POST / HTTP/1.1\r\nhost: server\r\ncontent-length: 9\r\n\r\n1";
+  const slow = [1, 2].map(() => ask(mesh, "10.0.0.7", part));
+  settle(mesh, 20);
+  const modest = [ask(mesh, "10.0.0.8"), ask(mesh)];
+  settle(mesh, 1_500);
+  expect(modest.map(isAnswered)).toEqual([true, true]);
+  for (const end of slow) end.send("2345\r\n\r\n");
+  settle(mesh, 20);
+  expect([mesh.server.slots.read(LIMIT.slot), seen.now]).toEqual([2, 2]);
+  settle(mesh, ANSWER_MS);
+  expect(slow.every(isAnswered)).toBe(true);
+  expect([LIMIT.slot, LIMIT.slot + 1].map((slot) => mesh.server.slots.read(slot))).toEqual([0, 0]);
+});
+
+const call = (fields = "") =>
+  `POST / HTTP/1.1\r\nhost: server\r\ncontent-type: application/grpc\r\nte: trailers\r\n${fields}content-length: 0\r\n\r\n`;
+const limited = (mesh: MeshFixture) =>
+  mesh.server.count("ironmesh_concurrency_limited_total", { limit: LIMIT.name });
+
+test("a call that was refused is not tried again by its caller's agent", () => {
+  const { mesh } = serving({ maxRequests: 1, queueRequests: 1 });
+  const ends = [1, 2, 3].map(() => ask(mesh, undefined, call()));
+  settle(mesh, 10 * ANSWER_MS);
+  expect([ends.filter(isAnswered).length, limited(mesh)]).toEqual([3, 1]);
+  expect(ends.filter(({ text }) => text.includes("grpc-status: 14"))).toHaveLength(1);
+});
+
+test("a call waits no longer than its caller does, and is refused at once if that is too short", () => {
+  const { mesh } = serving({ maxRequests: 1 });
+  ask(mesh);
+  settle(mesh, 2 * ANSWER_MS);
+  const ends = ["20m", "2S"].map((ms) => {
+    ask(mesh, "10.0.0.8");
+    settle(mesh, 10);
+    return ask(mesh, "10.0.0.7", call(`grpc-timeout: ${ms}\r\n`));
+  });
+  settle(mesh, 10);
+  expect(ends.map(({ text }) => /grpc-status: (\d+)/.exec(text)?.[1])).toEqual(["14", undefined]);
+  settle(mesh, 5 * ANSWER_MS);
+  expect(ends[1]?.text).toStartWith("HTTP/1.1 200");
+});
+
+test.each([3, 4])(
+  "a caller whose requests take long does not have all of %p places when others come",
+  (maxRequests) => {
+    const { mesh } = serving({ maxRequests, queueMs: 1_000 });
+    ask(mesh, "10.0.0.8");
+    settle(mesh, 2 * ANSWER_MS);
+    const modest = Array.from({ length: 50 }, () => {
+      for (let i = 0; i < 3; i++) ask(mesh, "10.0.0.7", GET.replace("/", "/slow"));
+      settle(mesh, 2 * ANSWER_MS);
+      return ask(mesh, "10.0.0.8");
+    });
+    settle(mesh, 2 * ANSWER_MS);
+    expect(modest.filter(isAnswered)).toHaveLength(50);
+  },
+);

@@ -1,0 +1,121 @@
+// Queues requests for an app that works at its limit, by fair shares (agent/resilience/fair-shares.ts). This is the last step of admission.
+import { principalOf } from "../../policy/authz/identity-parts.ts";
+import { matchesPattern } from "../../policy/authz/patterns.ts";
+import type { Caller, RequestView } from "../../policy/request-view.ts";
+import type { ConcurrencyLimit } from "../../policy/snapshot.ts";
+import { parseGrpcTimeout } from "../../protocol/grpc.ts";
+import { AdaptiveLimit } from "../../resilience/adaptive-limit.ts";
+import { FairShares, type Share } from "../../resilience/fair-shares.ts";
+import type { DataPlaneDeps } from "../connection/deps.ts";
+import type { Held } from "../http/paused-request.ts";
+import { NOT_AGAIN } from "../http/request/denial.ts";
+import { answerOf, type LocalAnswer } from "../http/request/traffic-plan.ts";
+import { FAILURES } from "../upstream/failure.ts";
+
+/** Limits that a thread knows: a few for each workload, as they change. */
+const LIMITS_MAX = 1_024;
+
+/** The limits of one thread. Requests outlive the snapshot under which they began, so the limits do too. */
+export class ShareBook {
+  readonly #deps: DataPlaneDeps;
+  readonly #limits = new Map<string, FairShares>();
+
+  constructor(deps: DataPlaneDeps) {
+    this.#deps = deps;
+  }
+
+  /** `key`: what tells the caller from others. */
+  of(limit: ConcurrencyLimit, { identity }: Pick<Caller, "identity">, key: string): Share {
+    return this.#find(limit).of(key, weightOf(limit, identity));
+  }
+
+  #find(limit: ConcurrencyLimit): FairShares {
+    const key = JSON.stringify(limit);
+    const known = this.#limits.get(key);
+    if (known !== undefined) return known;
+    const { slots, wheel, buckets, clock, random, http2 } = this.#deps;
+    const { maxRequests, queueRequests, queueMs, slot, places } = limit;
+    const measured = () => new AdaptiveLimit(slots, slot, clock, random.unit());
+    const config = {
+      limit: maxRequests ?? measured(),
+      queue: queueRequests,
+      waitMs: queueMs,
+      slot,
+      places,
+    };
+    const hashOf = (caller: string): number => buckets.hashOf(caller);
+    const made = new FairShares(config, {
+      slots,
+      clock,
+      timers: wheel,
+      soon: (task) => http2.soon(task),
+      hashOf,
+    });
+    const [oldest] = this.#limits.keys();
+    if (this.#limits.size >= LIMITS_MAX && oldest !== undefined) this.#limits.delete(oldest);
+    this.#limits.set(key, made);
+    return made;
+  }
+}
+
+function weightOf({ weights }: ConcurrencyLimit, identity: string | undefined): number {
+  const principal = principalOf(identity);
+  if (principal === undefined) return 1;
+  const named = weights.find(({ principals }) =>
+    principals.some((pattern) => matchesPattern(pattern, principal)),
+  );
+  return named?.weight ?? 1;
+}
+
+/** A request that waits for its turn. */
+export class Turn implements Held {
+  readonly is = "held";
+  readonly withinMs: number;
+  readonly before: Held | undefined;
+  /** It may go on. Still false when it is decided again: its time is over. */
+  hasCome = false;
+  readonly #share: Share;
+  #goOn: (() => void) | undefined;
+
+  constructor(share: Share, withinMs: number, before: Held | undefined) {
+    this.#share = share;
+    this.withinMs = withinMs;
+    this.before = before;
+  }
+
+  ask(goOn: () => void): void {
+    this.#goOn = () => {
+      this.hasCome = true;
+      goOn();
+    };
+    this.#share.wait(this.#goOn);
+  }
+
+  cancel(): void {
+    if (this.#goOn !== undefined) this.#share.leave(this.#goOn);
+  }
+}
+
+/** Undefined: it may go on now. */
+export function turnOf(
+  share: Share,
+  request: RequestView,
+  held: Held | undefined,
+): Turn | "refused" | undefined {
+  if (held instanceof Turn) return held.hasCome ? undefined : "refused";
+  if (share.hasRoom) return undefined;
+  const callerMs = parseGrpcTimeout(request.header("grpc-timeout") ?? "");
+  const withinMs = Math.min(share.waitMs, callerMs ?? share.waitMs);
+  return share.mayWait(withinMs) ? new Turn(share, withinMs, held) : "refused";
+}
+
+/** The request has queued before, so rate limits have counted it. */
+export const hadTurn = (held: Held | undefined): boolean =>
+  held instanceof Turn || (held !== undefined && hadTurn(held.before));
+
+/** The refusal of a request that would wait, or has waited, for too long. */
+export function noTurn(share: Share, limit: string): LocalAnswer {
+  const seconds = String(Math.max(1, Math.ceil(share.expectedMs / 1_000)));
+  const answer = answerOf(FAILURES.no_share, [["retry-after", seconds], NOT_AGAIN]);
+  return { ...answer, body: `${answer.body} (${limit})\n` };
+}

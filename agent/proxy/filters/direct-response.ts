@@ -1,0 +1,77 @@
+// Routes that answer by themselves: VirtualService `redirect` and `directResponse`.
+import { unreachable } from "../../base/assert.ts";
+import type { DirectAction, HeaderEdit, HttpRoute, RedirectAction } from "../../policy/routing.ts";
+import type { RequestHead } from "../../protocol/http1/head.ts";
+import { asTarget, replacePath, rooted } from "../http/request/rewrite.ts";
+import { fieldsOf, type LocalAnswer } from "../http/request/traffic-plan.ts";
+
+export function answerAction(
+  action: RedirectAction | DirectAction,
+  route: HttpRoute,
+  head: RequestHead,
+  edits: readonly HeaderEdit[],
+): LocalAnswer {
+  const fields = fieldsOf(edits);
+  const base = {
+    is: "answer",
+    flag: "-",
+    details: "direct_response",
+    status: action.status,
+  } as const;
+  switch (action.is) {
+    case "direct":
+      return {
+        ...base,
+        body: action.body,
+        bytes: action.bytes === undefined ? undefined : decoded(action.bytes),
+        fields,
+      };
+    case "redirect":
+      return {
+        ...base,
+        body: "",
+        fields: [...fields, ["location", locationOf(action, route, head)]],
+      };
+    default:
+      return unreachable(action);
+  }
+}
+
+const decoded = (base64: string): Uint8Array =>
+  Uint8Array.from(atob(base64), (char) => char.charCodeAt(0));
+
+function locationOf(action: RedirectAction, route: HttpRoute, head: RequestHead): string {
+  const scheme = action.scheme ?? head.scheme;
+  const authority = authorityOf(action, head, scheme);
+  const path = pathOf(action, route, head);
+  // Of a client that named no host; `//a/b` alone would mean host a.
+  return authority === "" ? path.replace(/^\/+/, "/") : `${scheme}://${authority}${path}`;
+}
+
+/** With the request's query, unless the resource says another. A fragment of the resource stays behind it. */
+function pathOf(
+  { uri: given, prefixRewrite }: RedirectAction,
+  { matches }: HttpRoute,
+  head: RequestHead,
+): string {
+  const uri = prefixRewrite === undefined ? given : replacePath(prefixRewrite, matches, head.path);
+  if (!uri) return asTarget(head.target);
+  const [path = "", ...fragment] = uri.split("#");
+  const hasQuery = path.includes("?") || head.queryEnd === head.queryStart;
+  const target = asTarget(rooted(hasQuery ? path : `${path}?${head.query}`));
+  return fragment.length === 0 ? target : `${target}#${asTarget(fragment.join("#"))}`;
+}
+
+const DEFAULT_PORTS: { readonly [scheme: string]: number } = { http: 80, https: 443 };
+
+/** Without a port of its own, the answer keeps that of the request: but not the default port of another scheme. */
+function authorityOf(action: RedirectAction, head: RequestHead, scheme: string): string {
+  const { authority = head.authority, port } = action;
+  const bare = authority.replace(/:\d+$/, "");
+  if (port === undefined) {
+    const isOldDefault =
+      scheme !== head.scheme && authority === `${bare}:${DEFAULT_PORTS[head.scheme]}`;
+    return isOldDefault && action.authority === undefined ? bare : authority;
+  }
+  return typeof port !== "number" || DEFAULT_PORTS[scheme] === port ? bare : `${bare}:${port}`;
+}

@@ -1,0 +1,130 @@
+// What outside authorities change of a request that they let pass, and of its answer. Each sees and changes what those before it left.
+import { bytesOf, concat, readLatin1 } from "../../../base/bytes.ts";
+import { fieldBytes } from "../../../policy/jwt/token-output.ts";
+import type { RequestView } from "../../../policy/request-view.ts";
+import type { CheckAnswer, Field, FieldEdits } from "../../../protocol/ext-authz/check.ts";
+import type { RequestHead } from "../../../protocol/http1/head.ts";
+import { dropDisguises, foldedName } from "../../../protocol/http1/strip.ts";
+import type { FieldPlan, ForwardPlan } from "../../http/request/traffic-plan.ts";
+import { editQuery } from "./query.ts";
+
+export type Allowed = Extract<CheckAnswer, { readonly is: "allowed" }>;
+
+const bytesIn = (fields: readonly Field[]): number => fieldBytes(fields).length;
+
+/** Bytes that they add to a head, at most. */
+export const editBytes = (answers: readonly Allowed[]): number =>
+  answers.reduce(
+    (sum, { request, append, response, query }) =>
+      sum +
+      bytesIn(query?.set ?? []) +
+      Math.max(
+        bytesIn([...request.set, ...request.add, ...append]),
+        bytesIn([...response.set, ...response.add]),
+      ),
+    0,
+  );
+
+interface Edits extends FieldEdits {
+  readonly append: readonly Field[];
+}
+const requestEdits = ({ request, append }: Allowed): Edits => ({ ...request, append });
+const responseEdits = ({ response }: Allowed): Edits => ({ ...response, append: [] });
+
+/** Programs of CGI, WSGI and PHP take `x_user` for `x-user`: whoever replaces or removes one means all. */
+const folded = (name: string): string => name.replace(/[^a-z0-9]/g, "-");
+const without = (fields: readonly Field[], names: Iterable<string>): readonly Field[] => {
+  const gone = new Set([...names].map(folded));
+  return gone.size === 0 ? fields : fields.filter(([name]) => !gone.has(folded(name)));
+};
+
+/** In Envoy's order: set, add, append, remove. Of several that are set under one name the last stays. `isElsewhere`: the message has that
+ *  field, beside these. */
+function edited(
+  fields: readonly Field[],
+  { set, add, append, remove }: Edits,
+  isElsewhere: (name: string) => boolean = () => false,
+): readonly Field[] {
+  const last = new Map(set);
+  const there = [...without(fields, last.keys()), ...last, ...add];
+  const names = new Set(there.map(([name]) => name));
+  const appended = append.filter(([name]) => names.has(name) || isElsewhere(name));
+  return without([...there, ...appended], remove);
+}
+
+export function amend(
+  plan: ForwardPlan,
+  answers: readonly Allowed[],
+  head: RequestHead,
+): ForwardPlan {
+  if (answers.length === 0) return plan;
+  const request = withEdits(plan.request, answers.map(requestEdits), head);
+  // An answer passes the last authority first.
+  const response = withEdits(plan.response, answers.map(responseEdits).reverse());
+  const target = amendedTarget(head.target, answers);
+  const rewrite = target === head.target ? plan.rewrite : { ...plan.rewrite, target };
+  return request === plan.request && response === plan.response && rewrite === plan.rewrite
+    ? plan
+    : { ...plan, request, response, rewrite, changed: (seen) => amendedView(seen, answers) };
+}
+
+function withEdits(plan: FieldPlan, edits: readonly Edits[], head?: RequestHead): FieldPlan {
+  const drops = new Set<string>();
+  let lines: readonly Field[] = [];
+  for (const one of edits) {
+    for (const name of [...one.remove, ...one.set.map(([name]) => name)]) drops.add(name);
+    lines = edited(
+      lines,
+      one,
+      (name) => !drops.has(name) && head !== undefined && head.find(name) >= 0,
+    );
+  }
+  if (drops.size + lines.length === 0) return plan;
+  if (head !== undefined) for (const name of drops) dropDisguises(head, foldedName(name));
+  return {
+    ...plan,
+    drops: [...plan.drops, ...drops],
+    tail: concat([plan.tail, fieldBytes(lines)]),
+  };
+}
+
+/** The request as its app will see it: a client cannot say what its authority is to say. */
+export function amendedView(request: RequestView, answers: readonly Allowed[]): RequestView {
+  if (answers.length === 0) return request;
+  const { method, authority, scheme, user } = request;
+  const path = amendedTarget(request.path, answers);
+  const header = (name: string): string | undefined => {
+    const value = request.header(name);
+    const before: readonly Field[] = value === undefined ? [] : [[name, value]];
+    const fields = answers.reduce((seen, answer) => edited(seen, requestEdits(answer)), before);
+    const values = fields.filter(([one]) => one === name).map(([, one]) => one);
+    return values.length === 0 ? undefined : values.join(",");
+  };
+  const addedNames = answers.flatMap(({ request: { set, add } }) =>
+    [...set, ...add].map(([name]) => name),
+  );
+  return { method, path, authority, scheme, user, header, addedNames };
+}
+
+/** Path and query after those changes. */
+export const amendedTarget = (target: string, answers: readonly Allowed[]): string =>
+  answers.reduce(
+    (seen, { query }) => (query === undefined ? seen : editQuery(seen, query)),
+    target,
+  );
+
+/** The same for fields as heads are read, with a character for each byte. */
+export const amendedFields = (
+  fields: readonly Field[],
+  answers: readonly Allowed[],
+): readonly Field[] =>
+  answers.reduce((seen, { request, append }) => {
+    const { set, add, remove } = request;
+    const [sets, adds, appends] = [set, add, append].map((some) => some.map(asRead));
+    return edited(seen, { set: sets ?? [], add: adds ?? [], append: appends ?? [], remove });
+  }, fields);
+
+export const asRead = ([name, value]: Field): Field => {
+  const bytes = bytesOf(value);
+  return [name, readLatin1(bytes, 0, bytes.length)];
+};

@@ -1,0 +1,29 @@
+// What outside authorities change of a request's query. Other parameters stay as the client wrote them, in their order.
+import { decoded } from "../../../policy/jwt/token-locations.ts";
+import type { QueryEdits } from "../../../protocol/ext-authz/check.ts";
+
+/** `received`: path and query, a character for each byte. Names are compared as programs read them, so that a client cannot hide one by writing it otherwise. In Envoy's
+ *  order: set, then remove. */
+export function editQuery(received: string, { set, remove }: QueryEdits): string {
+  const target = received.replace(/[\x80-\xff]/g, percent);
+  const at = target.indexOf("?");
+  const path = at < 0 ? target : target.slice(0, at);
+  const given = at < 0 ? [] : target.slice(at + 1).split("&");
+  const last = new Map(
+    set.map(([name, value]) => [decoded(name), `${written(name)}=${written(value)}`]),
+  );
+  const removed = new Set(remove.map(decoded));
+  const kept = given.filter((one) => {
+    const name = decoded(one.split("=", 1)[0] ?? "");
+    return !last.has(name) && !removed.has(name);
+  });
+  const added = [...last].filter(([name]) => !removed.has(name)).map(([, one]) => one);
+  const query = [...kept, ...added].join("&");
+  return query === "" ? path : `${path}?${query}`;
+}
+
+const percent = (byte: string): string => `%${byte.charCodeAt(0).toString(16).toUpperCase()}`;
+
+/** The authority encodes; what would end the parameter or the target is encoded here. */
+const written = (text: string): string =>
+  text.toWellFormed().replace(/[^\x21-\x7e]|[#&=]/gu, encodeURIComponent);

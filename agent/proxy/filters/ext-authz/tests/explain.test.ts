@@ -1,0 +1,92 @@
+// Whatever the policies, the call and what outside authorities answer: an agent asks those that `explain` names, and admits what it says.
+import { expect, test } from "bun:test";
+import fc from "fast-check";
+import { TextEnd } from "../../../../../test/support/base/text-stream.ts";
+import { allows, denies, guarded } from "../../../../../test/support/mesh/ext-authz-fixture.ts";
+import {
+  SERVER_ID,
+  SERVER_NAME,
+  serverWith,
+} from "../../../../../test/support/mesh/mesh-fixture.ts";
+import {
+  AUTHORITIES,
+  asked,
+  askingPolicies,
+  caller,
+  compiled,
+  OPAQUE,
+  type Policies,
+  question,
+} from "../../../../../test/support/policy/policy-calls.ts";
+import { reachedPort } from "../../../../policy/authz/clauses.ts";
+import { explain } from "../../../../policy/explain/explain.ts";
+import type { Caller, RequestView } from "../../../../policy/request-view.ts";
+import { ALPN_HTTP } from "../../../upstream/mesh-alpn.ts";
+
+const MOODS = { allows: allows(), denies, fails: "HTTP/1.1 500 no\r\ncontent-length: 0\r\n\r\n" };
+type Moods = Readonly<Record<string, keyof typeof MOODS>>;
+const mood = fc.constantFrom<keyof typeof MOODS>("allows", "allows", "denies", "fails");
+/** Without an end user: that would take a token. */
+const requests = asked.filter((one) => one !== OPAQUE && one.user === undefined);
+
+const textOf = ({ method, path, authority, header }: RequestView): string => {
+  const fields = ["x-team", "x-forwarded-for"].flatMap((name) => {
+    const value = header(name);
+    return value === undefined ? [] : [`${name}: ${value}\r\n`];
+  });
+  return `${method} ${path} HTTP/1.1\r\nhost: ${authority}\r\n${fields.join("")}\r\n`;
+};
+
+/** Whom the agent asks, by what `explain` says, and what its client gets then. */
+function foretold({ verdict, notes }: ReturnType<typeof explain>, moods: Moods) {
+  const names: string[] = [];
+  for (const { name, failsOpen } of AUTHORITIES) {
+    const note = notes.find((one) => one.startsWith(`the outside authority ${name} `));
+    if (note === undefined) continue;
+    expect(note.endsWith(failsOpen ? "it passes" : "it is refused")).toBe(true);
+    names.push(name);
+    if (moods[name] === "denies") return { names, status: 302 };
+    if (moods[name] === "fails" && !failsOpen) return { names, status: 403 };
+  }
+  return { names, status: verdict === "allowed" ? 200 : 403 };
+}
+
+test("whatever the policies, the call and the authorities' answers, explain says what the agent does", () => {
+  const seen = { passed: 0, refused: 0, unasked: 0 };
+  let moods: Moods = {};
+  const names: string[] = [];
+  const { hop } = guarded((end) => {
+    const name = /x-asked-as: (\w+)/.exec(end.take())?.[1] ?? "";
+    names.push(name);
+    end.send(MOODS[moods[name] ?? "fails"]);
+  });
+  const { services, clusters, endpoints } = hop.mesh.server.plane.view?.snapshot ?? {};
+  const holds = (specs: Policies, who: Caller, what: RequestView, says: Moods) => {
+    moods = says;
+    names.length = 0;
+    const { workloads } = serverWith({ trustedProxies: 1 }, { authorization: compiled(specs) });
+    hop.mesh.swapServer({ services, clusters, endpoints, workloads } as never);
+    const [workload] = workloads;
+    const [port] = workload?.ports ?? [];
+    if (workload === undefined || port === undefined) throw new Error("the fixture has both");
+    const call = { ...question(who, what), destination: reachedPort(port) };
+    const client = new TextEnd();
+    const { identity, address } = who;
+    const peer = { serverName: SERVER_NAME, alpn: ALPN_HTTP, as: SERVER_ID };
+    const from =
+      identity === undefined
+        ? { to: { address: port.appAddress, port: port.appPort } }
+        : { mesh: { ...peer, identity } };
+    client.attach(hop.mesh.server.arrive(client, { address, ...from }));
+    hop.say(textOf(what), client);
+    const status = Number(client.text.slice(9, 12));
+    expect({ names, status }).toEqual(foretold(explain(workload, port, call), says));
+    client.stream?.reset();
+    seen[names.length === 0 ? "unasked" : status === 200 ? "passed" : "refused"]++;
+  };
+  const answers = fc.record({ gate: mood, open: mood });
+  fc.assert(fc.property(askingPolicies, caller, requests as never, answers, holds), {
+    numRuns: 1_000,
+  });
+  expect(Math.min(seen.passed, seen.refused)).toBeGreaterThan(20);
+});

@@ -1,0 +1,37 @@
+// Which version of a service gets a request while a Rollout is under way: by chance, or always the same for clients with the same cookie.
+import type { Random } from "../../base/clock.ts";
+import { cookiesNamed } from "../../policy/jwt/token-locations.ts";
+import type { Destination, RolloutPart } from "../../policy/routing.ts";
+import type { RequestHead } from "../../protocol/http1/head.ts";
+import { keyHash } from "../../resilience/rendezvous.ts";
+import type { RolloutGuard } from "../../resilience/rollout-guard.ts";
+
+interface Choice {
+  readonly destination: Destination;
+  /** For the client, whose next requests then go the same way. */
+  readonly newCookie: string | undefined;
+}
+
+const CHANCES = 2 ** 32;
+/** As long as the browser runs. */
+const ATTRIBUTES = "Path=/; HttpOnly; SameSite=Lax";
+
+export function chooseVersion(
+  old: Destination,
+  { to = old }: RolloutPart,
+  guard: RolloutGuard,
+  head: RequestHead,
+  random: Random,
+): Choice {
+  const { cookie, name, percent } = guard;
+  const choose = (chance: number) => (chance * 100 < percent && guard.isOpen ? to : old);
+  if (cookie === undefined) return { destination: choose(random.unit()), newCookie: undefined };
+  const known = cookiesNamed(head, cookie)[0];
+  const value = known ?? `${word(random)}${word(random)}`;
+  // Not the same clients first in every rollout.
+  const chance = (keyHash(`${name} ${value}`) >>> 0) / CHANCES;
+  const newCookie = known === undefined ? `${cookie}=${value}; ${ATTRIBUTES}` : undefined;
+  return { destination: choose(chance), newCookie };
+}
+
+const word = (random: Random): string => (random.int32() >>> 0).toString(16).padStart(8, "0");

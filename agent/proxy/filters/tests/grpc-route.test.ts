@@ -1,0 +1,254 @@
+// GRPCRoutes at the edge and within the mesh. Tests with names of the Gateway API's conformance tests have their cases.
+import { describe, expect, test } from "bun:test";
+import {
+  gateway,
+  HTTP,
+  route,
+  rules,
+  to,
+  warningsOf,
+} from "../../../../test/support/gateway/gateway-api-yaml.ts";
+import { EdgeWorld } from "../../../../test/support/gateway/gateway-mesh.ts";
+
+const ECHO = "gateway_api_conformance.grpc_echo.grpcecho.GrpcEcho";
+const calls = (spec: string, metadata = "name: calls"): string =>
+  route(spec, metadata).replace("HTTPRoute", "GRPCRoute");
+const callRules = (...all: readonly string[]): string =>
+  calls(`{ parentRefs: [{ name: public }], rules: [${all.map((one) => `{ ${one} }`).join()}] }`);
+const method = (fields: string): string => `matches: [{ method: { ${fields} } }]`;
+
+/** The app that answers a call, or the status that the client reads: `12` is UNIMPLEMENTED, `14` UNAVAILABLE. */
+function called(world: EdgeWorld, path: string, fields = "host: a"): string {
+  const type = "content-type: application/grpc; te: trailers; content-length: 0";
+  const text = world.ask(`POST /${path}; ${type}; ${fields}`);
+  const [head = "", body = ""] = text.split("\r\n\r\n");
+  return /\r\ngrpc-status: (\d+)/i.exec(head)?.[1] ?? body.split("\n")[0] ?? "";
+}
+function expectCalls(
+  yaml: string,
+  rows: readonly (readonly [path: string, wanted: string, fields?: string])[],
+): EdgeWorld {
+  const world = new EdgeWorld(yaml, ["v1", "v2", "v3"]);
+  const got = rows.map(([path, , fields]) => called(world, path, fields));
+  expect(got).toEqual(rows.map(([, wanted]) => wanted));
+  return world;
+}
+
+describe("a GRPCRoute takes calls", () => {
+  test("GRPCExactMethodMatching, and by service or method alone", () => {
+    expectCalls(
+      gateway(HTTP) +
+        callRules(
+          `${method(`service: ${ECHO}, method: Echo`)}, ${to("v1")}`,
+          `${method(`service: ${ECHO}, method: EchoTwo`)}, ${to("v2")}`,
+          `${method("service: shop.Cart")}, ${to("v2")}`,
+          `${method("service: shop.Cart, method: Empty")}, ${to("v3")}`,
+          `${method("method: Check")}, ${to("v3")}`,
+        ),
+      [
+        [`${ECHO}/Echo`, "v1"],
+        [`${ECHO}/EchoTwo`, "v2"],
+        [`${ECHO}/EchoThree`, "12"],
+        ["shop.Cart/Add", "v2"],
+        ["shop.Cart/Empty", "v3"],
+        ["shop.Carts/Add", "12"],
+        ["any.Service/Check", "v3"],
+        ["any.Service/Checks", "12"],
+      ],
+    );
+  });
+
+  test("by regular expressions, each for the whole of its part", () => {
+    expectCalls(
+      gateway(HTTP) +
+        callRules(
+          `${method("type: RegularExpression, service: 'shop[.].*', method: 'Get|List'")}, ${to("v1")}`,
+          `${method("type: RegularExpression, service: 'a|b'")}, ${to("v2")}`,
+        ),
+      [
+        ["shop.Cart/Get", "v1"],
+        ["shop.Cart/List", "v1"],
+        ["shop.Cart/GetAll", "12"],
+        ["a/Any", "v2"],
+        ["ab/Any", "12"],
+      ],
+    );
+  });
+
+  test("GRPCRouteHeaderMatching", () => {
+    const header = (...all: readonly string[]) =>
+      `{ headers: [${all.map((one) => `{ name: ${one.split("=")[0]}, value: ${one.split("=")[1]} }`).join()}] }`;
+    expectCalls(
+      gateway(HTTP) +
+        callRules(
+          `matches: [${header("version=one")}], ${to("v1")}`,
+          `matches: [${header("version=two")}], ${to("v2")}`,
+          `matches: [${header("version=two", "color=orange")}], ${to("v1")}`,
+          `matches: [${header("color=blue")}, ${header("color=green")}], ${to("v1")}`,
+          `matches: [${header("color=red")}, ${header("color=yellow")}], ${to("v2")}`,
+        ),
+      [
+        [`${ECHO}/Echo`, "v1", "host: a; version: one"],
+        [`${ECHO}/Echo`, "v2", "host: a; version: two"],
+        [`${ECHO}/Echo`, "v1", "host: a; version: two; color: orange"],
+        [`${ECHO}/Echo`, "v2", "host: a; version: two; color: blue"],
+        [`${ECHO}/Echo`, "12", "host: a; color: orange"],
+        [`${ECHO}/Echo`, "12", "host: a; some-other-header: one"],
+        [`${ECHO}/Echo`, "v1", "host: a; color: blue"],
+        [`${ECHO}/Echo`, "v1", "host: a; color: green"],
+        [`${ECHO}/Echo`, "v2", "host: a; color: red"],
+        [`${ECHO}/Echo`, "v2", "host: a; color: yellow"],
+        [`${ECHO}/Echo`, "12", "host: a; color: purple"],
+      ],
+    );
+  });
+
+  test("GRPCRouteListenerHostnameMatching", () => {
+    const hosts = ["bar.com", "foo.bar.com", "*.bar.com", "*.foo.com"];
+    const listeners = hosts.map(
+      (host, i) => `{ name: l${i + 1}, port: 80, protocol: HTTP, hostname: "${host}" }`,
+    );
+    const at = (app: string, ...names: readonly string[]) =>
+      calls(
+        `{ parentRefs: [${names.map((name) => `{ name: public, sectionName: ${name} }`).join()}], rules: [{ ${to(app)} }] }`,
+        `name: ${app}`,
+      );
+    expectCalls(
+      gateway(`[${listeners.join()}]`) + at("v1", "l1") + at("v2", "l2") + at("v3", "l3", "l4"),
+      [
+        [`${ECHO}/Echo`, "v1", "host: bar.com"],
+        [`${ECHO}/Echo`, "v2", "host: foo.bar.com"],
+        [`${ECHO}/Echo`, "v3", "host: baz.bar.com"],
+        [`${ECHO}/Echo`, "v3", "host: boo.bar.com"],
+        [`${ECHO}/Echo`, "v3", "host: multiple.prefixes.bar.com"],
+        [`${ECHO}/Echo`, "v3", "host: multiple.prefixes.foo.com"],
+        [`${ECHO}/Echo`, "12", "host: foo.com"],
+        [`${ECHO}/Echo`, "12", "host: no.matching.host"],
+      ],
+    );
+  });
+
+  test("GRPCRouteMultipleRoutesAttachmentSameHostnameIntersection: the more exact host first, though the route is newer", () => {
+    const named = (app: string, host: string) =>
+      calls(
+        `{ parentRefs: [{ name: public }], hostnames: ["${host}"], rules: [{ ${to(app)} }] }`,
+        `name: ${app}`,
+      );
+    const at = (host: string) => gateway(HTTP.replace(" }", `, hostname: "${host}" }`));
+    const asked = [[`${ECHO}/Echo`, "v2", "host: abc.example.com"]] as const;
+    expectCalls(
+      at("abc.example.com") + named("v1", "*.example.com") + named("v2", "abc.example.com"),
+      asked,
+    );
+    expectCalls(at("*.example.com") + named("v1", "*.com") + named("v2", "*.example.com"), asked);
+  });
+});
+
+describe("calls and their backends", () => {
+  test("GRPCRouteAllBackendsWeightZero, and what does not exist: UNAVAILABLE", () => {
+    const weighted = (weight: number, app = "v1") =>
+      `backendRefs: [{ name: ${app}, port: 80, weight: ${weight} }]`;
+    for (const [backends, wanted] of [
+      [weighted(0), "14"],
+      [weighted(1), "v1"],
+      [weighted(1, "absent"), "14"],
+    ] as const)
+      expectCalls(gateway(HTTP) + callRules(backends), [[`${ECHO}/Echo`, wanted]]);
+  });
+
+  test("GRPCRouteWeight, with a share that has no backend", () => {
+    const backends = `backendRefs: [{ name: v1, port: 80, weight: 3 }, { name: absent, port: 80 }]`;
+    const world = expectCalls(gateway(HTTP) + callRules(backends), []);
+    const counts: Record<string, number> = {};
+    for (let i = 0; i < 200; i++) {
+      const got = called(world, `${ECHO}/Echo`);
+      counts[got] = (counts[got] ?? 0) + 1;
+    }
+    expect(Object.keys(counts).sort()).toEqual(["14", "v1"]);
+    expect(counts["14"]).toBeWithin(30, 75);
+  });
+
+  test("GRPCRouteRequestHeaderModifier: for the rule and for one backend", () => {
+    const modifier = (edit: string) =>
+      `filters: [{ type: RequestHeaderModifier, requestHeaderModifier: { ${edit} } }]`;
+    const yaml = callRules(
+      `${modifier("set: [{ name: x-set, value: new }], remove: [x-gone]")}, backendRefs: [{ name: v1, port: 80, ${modifier("add: [{ name: x-backend, value: one }]")} }]`,
+    );
+    const world = expectCalls(gateway(HTTP) + yaml, []);
+    const seen = world.ask(
+      `POST /${ECHO}/Echo; host: a; content-type: application/grpc; content-length: 0; x-set: old; x-gone: 1`,
+    );
+    expect(seen).toContain("x-set: new\r\n");
+    expect(seen).toContain("x-backend: one\r\n");
+    expect(seen).not.toContain("x-gone");
+  });
+
+  test("a ReferenceGrant for HTTPRoutes is none for GRPCRoutes", () => {
+    const grant = (kind: string) => `
+apiVersion: gateway.networking.k8s.io/v1beta1
+kind: ReferenceGrant
+metadata: { name: allow }
+spec:
+  from: [{ group: gateway.networking.k8s.io, kind: ${kind}, namespace: elsewhere }]
+  to: [{ group: "", kind: Service }]
+---
+`;
+    const yaml =
+      gateway(HTTP.replace(" }", ", allowedRoutes: { namespaces: { from: All } } }")) +
+      calls(
+        "{ parentRefs: [{ name: public, namespace: default }], rules: [{ backendRefs: [{ name: v1, namespace: default, port: 80 }] }] }",
+        "name: calls, namespace: elsewhere",
+      );
+    expectCalls(yaml + grant("GRPCRoute"), [[`${ECHO}/Echo`, "v1"]]);
+    expect(warningsOf(expectCalls(yaml + grant("HTTPRoute"), [[`${ECHO}/Echo`, "14"]]))).toEqual([
+      "GRPCRoute elsewhere/calls: spec.rules[0].backendRefs[0].namespace is default, where no ReferenceGrant lets GRPCRoutes of elsewhere name Service v1",
+    ]);
+  });
+});
+
+describe("GRPCRoutes beside HTTPRoutes of the same host", () => {
+  test("gRPC calls meet the GRPCRoutes first, and other requests skip them", () => {
+    const yaml =
+      gateway(HTTP) + rules(to("v1")) + callRules(`${method("service: shop.Cart")}, ${to("v2")}`);
+    const world = expectCalls(yaml, [
+      ["shop.Cart/Add", "v2"],
+      ["other.Service/Add", "v1"],
+    ]);
+    expect(world.answer("GET /shop.Cart/Add; host: a")).toBe("200 v1");
+    const all = expectCalls(gateway(HTTP) + rules(to("v1")) + callRules(to("v2")), [
+      ["other.Service/Add", "v2"],
+    ]);
+    expect(all.answer("GET /; host: a")).toBe("200 v1");
+  });
+
+  test("without any, they take other requests too: Connect speaks to the same methods", () => {
+    const world = expectCalls(gateway(HTTP) + callRules(to("v2")), []);
+    const asked = "POST /shop.Cart/Add; host: a; content-type: application/json; content-length: 0";
+    expect(world.answer(asked)).toBe("200 v2");
+  });
+});
+
+test("a listener takes GRPCRoutes where its kinds name them, or nothing", () => {
+  const of = (kinds: string) =>
+    gateway(HTTP.replace(" }", `, allowedRoutes: { kinds: [${kinds}] } }`)) + callRules(to("v1"));
+  expectCalls(of("{ kind: GRPCRoute }"), [["a.B/C", "v1"]]);
+  expect(warningsOf(expectCalls(of("{ kind: HTTPRoute }"), [["a.B/C", "12"]]))).toEqual([
+    "GRPCRoute default/calls: spec.parentRefs[0] names Gateway default/public, whose listener takes no GRPCRoute there",
+  ]);
+});
+
+test("a Service's callers follow its GRPCRoutes", () => {
+  const caller = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: caller }
+spec: { hosts: [edge], serviceAccount: caller, process: { user: caller } }
+---
+`;
+  const yaml = calls(
+    `{ parentRefs: [{ group: "", kind: Service, name: v1 }], rules: [{ ${method("service: a.B")}, ${to("v2")} }] }`,
+  );
+  const world = new EdgeWorld(caller + yaml, ["v1", "v2"]);
+  expect(world.answerWithin("caller", "v1", "GET /a.B/C; host: v1")).toBe("200 v2");
+  expect(world.answerWithin("caller", "v1", "GET /a.C/C; host: v1")).toBe("404");
+});

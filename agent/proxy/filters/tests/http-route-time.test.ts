@@ -1,0 +1,174 @@
+// HTTPRoutes beside the choice of an app: time limits, copies, redirects with ports, and CORS. The names are those of the Gateway API's
+// conformance tests, whose cases these tables have.
+import { expect, test } from "bun:test";
+import {
+  expectAnswers,
+  gateway,
+  HTTP,
+  path,
+  type Rows,
+  rules,
+  to,
+} from "../../../../test/support/gateway/gateway-api-yaml.ts";
+
+test("HTTPRouteTimeoutRequest and HTTPRouteTimeoutBackendRequest; 0s is none", () => {
+  const limited = (at: string, timeouts: string) =>
+    `matches: [{ ${path(at)} }], ${to("v1")}, timeouts: { ${timeouts} }`;
+  const world = expectAnswers(
+    gateway(HTTP) +
+      rules(
+        limited("/request", "request: 500ms"),
+        limited("/disabled", "request: 0s"),
+        limited("/backend", "backendRequest: 500ms"),
+        limited("/backend-disabled", "backendRequest: 0s"),
+      ),
+    [],
+  );
+  const rows: Rows = [
+    ["GET /request", "200 v1"],
+    ["GET /request?delay=1000", "504"],
+    ["GET /disabled?delay=1000", "200 v1"],
+    ["GET /backend", "200 v1"],
+    ["GET /backend?delay=1000", "504"],
+    ["GET /backend-disabled?delay=1000", "200 v1"],
+  ];
+  // Long enough for each try of a request whose tries are limited.
+  const got = rows.map(([request]) => [
+    request,
+    world.answer(`${request}; host: a`, 80, undefined, 5_000),
+  ]);
+  expect(got).toEqual(rows.map((row) => [...row]));
+});
+
+test("HTTPRouteRequestMirror, -RequestMultipleMirrors and -RequestPercentageMirror: copies have the same changes", () => {
+  const mirror = (app: string, more = "") =>
+    `{ type: RequestMirror, requestMirror: { backendRef: { name: ${app}, port: 80 }${more} } }`;
+  const set =
+    "{ type: RequestHeaderModifier, requestHeaderModifier: { set: [{ name: x-set, value: new }] } }";
+  const mirrored = (at: string, ...filters: readonly string[]) =>
+    `matches: [{ ${path(at)} }], filters: [${filters.join()}], ${to("v1")}`;
+  const world = expectAnswers(
+    gateway(HTTP) +
+      rules(
+        mirrored("/one", mirror("v2"), set),
+        mirrored("/two", mirror("v2"), mirror("v3")),
+        mirrored("/none", mirror("v2", ", percent: 0")),
+        mirrored("/some", mirror("v2", ", percent: 20")),
+        mirrored("/half", mirror("v2", ", fraction: { numerator: 1, denominator: 2 }")),
+        mirrored("/absent", mirror("absent")),
+      ),
+    [],
+  );
+  const reached = (request: string): string[] => {
+    world.reached.length = 0;
+    expect(world.answer(`${request}; host: a`)).toBe("200 v1");
+    return world.reached.map(({ app }) => app).sort();
+  };
+  expect(reached("GET /one")).toEqual(["v1", "v2"]);
+  expect(world.reached.map(({ text }) => text.includes("x-set: new"))).toEqual([true, true]);
+  expect(reached("GET /two")).toEqual(["v1", "v2", "v3"]);
+  expect(reached("GET /none")).toEqual(["v1"]);
+  expect(reached("GET /absent")).toEqual(["v1"]);
+  const share = (request: string): number => {
+    let copies = 0;
+    for (let i = 0; i < 200; i++) copies += reached(request).length - 1;
+    return copies;
+  };
+  expect(share("GET /some")).toBeWithin(20, 62);
+  expect(share("GET /half")).toBeWithin(75, 126);
+});
+
+test("HTTPRouteRedirectPortAndScheme", () => {
+  const SECURE = "protocol: HTTPS, tls: { certificateRefs: [{ name: shop }] }";
+  const redirect = (scheme: string, port: string) => {
+    const fields = [
+      "hostname: example.org",
+      scheme === "nil" ? "" : `scheme: ${scheme}`,
+      port === "nil" ? "" : `port: ${port}`,
+    ];
+    const settings = fields.filter(Boolean).join();
+    return `matches: [{ ${path(`/scheme-${scheme}-and-port-${port}`)} }], filters: [{ type: RequestRedirect, requestRedirect: { ${settings} } }]`;
+  };
+  const world = expectAnswers(
+    gateway(
+      `[{ name: one, port: 80, protocol: HTTP }, { name: two, port: 8080, protocol: HTTP }, { name: three, port: 443, ${SECURE} }]`,
+    ) +
+      rules(
+        ...["nil", "http", "https"].flatMap((scheme) =>
+          ["nil", "80", "8080", "443", "8443"].map((port) => redirect(scheme, port)),
+        ),
+      ),
+    [],
+  );
+  const rows: readonly (readonly [port: number, scheme: string, port: string, to: string])[] = [
+    [80, "nil", "nil", "http://example.org"],
+    [80, "nil", "80", "http://example.org"],
+    [80, "nil", "8080", "http://example.org:8080"],
+    [80, "https", "nil", "https://example.org"],
+    [80, "https", "443", "https://example.org"],
+    [80, "https", "8443", "https://example.org:8443"],
+    [8080, "nil", "nil", "http://example.org:8080"],
+    [8080, "nil", "80", "http://example.org"],
+    [8080, "https", "nil", "https://example.org"],
+    [443, "nil", "nil", "https://example.org"],
+    [443, "nil", "443", "https://example.org"],
+    [443, "nil", "8443", "https://example.org:8443"],
+    [443, "http", "nil", "http://example.org"],
+    [443, "http", "80", "http://example.org"],
+    [443, "http", "8080", "http://example.org:8080"],
+  ];
+  const got = rows.map(([at, scheme, port]) => {
+    const asked = `/scheme-${scheme}-and-port-${port}`;
+    const serverName = at === 443 ? "example.org" : undefined;
+    return world.answer(`GET ${asked}; host: example.org`, at, serverName).replace(asked, "");
+  });
+  expect(got).toEqual(rows.map(([, , , wanted]) => `302 ${wanted}`));
+});
+
+test("HTTPRouteCORS with wildcards: the method and headers that are asked for", () => {
+  const answerTo = (cors: string) => {
+    const filter = `filters: [{ type: CORS, cors: { ${cors} } }]`;
+    const text = expectAnswers(gateway(HTTP) + rules(`${filter}, ${to("v1")}`), []).ask(
+      "OPTIONS /; host: a; origin: https://www.foo.com; access-control-request-method: POST; access-control-request-headers: x-1",
+    );
+    const said = [...text.matchAll(/\r\naccess-control-allow-(\w+): (.*)/gi)];
+    return Object.fromEntries(said.map(([, name, value]) => [name, value]));
+  };
+  const ALL = 'allowOrigins: ["*"], allowMethods: ["*"], allowHeaders: ["*"]';
+  // Explicit names work with and without credentials. Browsers that send credentials take `*` literally.
+  expect(answerTo(`${ALL}, allowCredentials: true`)).toEqual({
+    origin: "https://www.foo.com",
+    methods: "POST",
+    headers: "x-1",
+    credentials: "true",
+  });
+  expect(answerTo(ALL)).not.toContainKey("credentials");
+  expect(answerTo(ALL)).toMatchObject({ methods: "POST" });
+});
+
+test("HTTPRouteRetry: so often, and after these statuses alone", () => {
+  const retried = (at: string, retry: string) =>
+    `matches: [{ ${path(at)} }], ${to("v1")}, retry: { ${retry} }`;
+  const world = expectAnswers(
+    gateway(HTTP) +
+      rules(
+        retried("/3", "codes: [500], attempts: 3"),
+        retried("/2", "codes: [500, 502, 503, 504], attempts: 2"),
+        retried("/0", "codes: [500, 502, 503, 504], attempts: 0"),
+        retried("/slow", "codes: [500], attempts: 1, backoff: 100s"),
+        to("v1"),
+      ),
+    [],
+  );
+  const tries = (request: string, waitMs = 2_000): number => {
+    world.reached.length = 0;
+    world.answer(`GET ${request}; host: a`, 80, undefined, waitMs);
+    return world.reached.length;
+  };
+  expect(tries("/3?status=500")).toBe(4);
+  expect(tries("/3?status=503")).toBe(1);
+  expect(tries("/2?status=503")).toBe(3);
+  expect(tries("/0?status=500")).toBe(1);
+  expect(tries("/other?status=500")).toBe(1);
+  expect(tries("/slow?status=500")).toBe(1);
+});

@@ -1,0 +1,345 @@
+// End users on the way to an app: what passes, what the app gets to see, and what a client cannot make it believe.
+import { beforeAll, describe, expect, test } from "bun:test";
+import { answerEach, Hop, OK } from "../../../../test/support/http/one-hop.ts";
+import {
+  allows,
+  asksHttp,
+  guarded,
+  said,
+} from "../../../../test/support/mesh/ext-authz-fixture.ts";
+import {
+  endpoint,
+  forwardRoute,
+  serverWorkload,
+  service,
+  workload,
+} from "../../../../test/support/mesh/mesh-fixture.ts";
+import { compiled } from "../../../../test/support/policy/policy-calls.ts";
+import { keySetOf, Signer } from "../../../../test/support/security/tokens.ts";
+import { parseKeySet } from "../../../api/security/jwks.ts";
+import type { RequestAuthenticationSpec } from "../../../api/security/request-authentication.ts";
+import { compileMatch } from "../../../policy/compile/routes/route-fields.ts";
+import { compileTokenRules } from "../../../policy/compile/workloads/request-authentication.ts";
+import { explainDecision } from "../../../policy/explain/explain-decision.ts";
+import type { HttpRoute } from "../../../policy/routing.ts";
+import type { LocalWorkload, Snapshot } from "../../../policy/snapshot.ts";
+
+type JwtRule = NonNullable<RequestAuthenticationSpec["jwtRules"]>[number];
+const ISSUER = "https://id.example.com";
+let signer: Signer;
+beforeAll(async () => {
+  signer = await Signer.make("ES256");
+});
+const alice = (claims: object = {}) => signer.sign({ iss: ISSUER, sub: "alice", ...claims });
+
+const rulesOf = (...jwtRules: JwtRule[]) =>
+  compileTokenRules(
+    [{ name: "a", namespace: "default", labels: {}, title: "", spec: { jwtRules } }],
+    { namespace: "default", labels: {} },
+    "istio-system",
+  );
+
+function appWith(rule: JwtRule = {}, changes: Partial<LocalWorkload> = {}, says = OK): Hop {
+  const hop = new Hop(answerEach(says), { way: "inbound", accessLog: "on" });
+  const own = rule.jwksUri === undefined ? { jwks: keySetOf(signer) } : {};
+  const tokenRules = rulesOf({ issuer: ISSUER, ...own, ...rule });
+  hop.mesh.swapServer({ workloads: [serverWorkload({ tokenRules, ...changes })] });
+  return hop;
+}
+
+/** Signatures are verified in real time, all else in the fixture's. */
+async function settle(hop: Hop, side: "client" | "server" = "server"): Promise<void> {
+  for (let i = 0; i < 50 && hop.mesh[side].plane.context.heldRequests > 0; i++) {
+    await hop.mesh[side].tokensVerified();
+    hop.pass(1);
+  }
+  hop.pass();
+}
+
+/** Requests may wait for something else then. */
+async function settleTokens(hop: Hop): Promise<void> {
+  for (let i = 0; i < 5; i++) {
+    await hop.mesh.server.tokensVerified();
+    hop.pass(1);
+  }
+}
+
+interface Asked {
+  readonly method?: string;
+  readonly target?: string;
+  readonly fields?: string;
+}
+async function ask(hop: Hop, { method = "GET", target = "/a", fields = "" }: Asked) {
+  const [before, seen] = [hop.client.text.length, hop.seen.length];
+  hop.say(`${method} ${target} HTTP/1.1\r\nhost: server\r\n${fields}\r\n`);
+  await settle(hop);
+  const answer = hop.client.text.slice(before);
+  return { status: Number(answer.slice(9, 12)), answer, app: hop.seen.slice(seen) };
+}
+const bearer = (token: string): string => `Authorization: Bearer ${token}\r\n`;
+
+describe("the app", () => {
+  test("gets the request without the token, at once when the token is known", async () => {
+    const hop = appWith();
+    const fields = bearer(await alice());
+    for (let i = 0; i < 2; i++) {
+      const { status, app } = await ask(hop, { fields });
+      expect([status, app.includes("uthorization")]).toEqual([200, false]);
+    }
+    hop.say(`GET /b HTTP/1.1\r\nhost: server\r\n${fields}\r\n`);
+    expect(hop.seen).toContain("GET /b ");
+    hop.expectNothingLeft();
+  });
+
+  test("gets it without the token in its query, whatever stands beside it", async () => {
+    const hop = appWith();
+    const token = await alice();
+    for (const [query, left] of [
+      [`access_token=${token}`, "/a"],
+      [`access_token=${token}&b=1`, "/a?b=1"],
+      [`a=1&access_token=${token}&b=1`, "/a?a=1&b=1"],
+      [`a=1&access_token=${token}`, "/a?a=1"],
+      [`a=1&access%5Ftoken=${token}&&access_token=${token}`, "/a?a=1&"],
+      [`a=1;access_token=${token}&b=1`, "/a?a=1&b=1"],
+      [`access.token=${token}&b=1`, "/a?b=1"],
+    ]) {
+      const { status, app } = await ask(hop, { target: `/a?${query}` });
+      expect([status, app.split(" ")[1]]).toEqual([200, left ?? ""]);
+      expect(app).toContain("\r\nhost: server\r\n");
+    }
+    expect(JSON.stringify(hop.mesh.server.records())).not.toContain(token);
+    hop.expectNothingLeft();
+  });
+
+  test("gets the token where it is to be forwarded", async () => {
+    const hop = appWith({ forwardOriginalToken: true });
+    const fields = bearer(await alice());
+    expect((await ask(hop, { fields })).app).toContain(fields);
+    const target = `/a?access_token=${await alice()}`;
+    expect((await ask(hop, { target })).app).toStartWith(`GET ${target} `);
+  });
+
+  test("is told claims that no client can write, in whatever disguise", async () => {
+    const hop = appWith({
+      outputClaimToHeaders: [{ header: "X-User-Name", claim: "sub" }],
+      outputPayloadToHeader: "x-jwt-payload",
+    });
+    const forged =
+      "x-user-name: root\r\nX_User_Name: root\r\nx.user-name: root\r\nX-Jwt-Payload: e30\r\n";
+    const { app } = await ask(hop, { fields: forged + bearer(await alice()) });
+    expect(app.match(/^x.user.name: .*$/gim)).toEqual(["x-user-name: alice"]);
+    expect(app.match(/^x-jwt-payload: .*$/gim)?.length).toBe(1);
+    const stranger = await ask(hop, { fields: forged });
+    expect([stranger.status, /user.name|payload/i.test(stranger.app)]).toEqual([200, false]);
+    const preflight = `${forged}origin: http://a\r\naccess-control-request-method: PUT\r\n`;
+    expect((await ask(hop, { method: "OPTIONS", fields: preflight })).app).not.toMatch(
+      /user.name/i,
+    );
+    const trailers = "transfer-encoding: chunked\r\n\r\n0\r\nX_User-Name: root\r\n";
+    expect((await ask(hop, { method: "POST", fields: trailers })).app).not.toMatch(/root/);
+  });
+
+  test("is not shown a token that is written past the check", async () => {
+    const hop = appWith({ fromHeaders: [{ name: "x-jwt" }] });
+    const { status, app } = await ask(hop, { fields: "x_jwt: forged\r\n" });
+    expect([status, app.includes("forged")]).toEqual([200, false]);
+  });
+});
+
+describe("refused", () => {
+  test("an invalid token gets 401 and is told why, one for others 403; the decision is on record", async () => {
+    const hop = appWith({ audiences: ["orders"] });
+    const bad = await ask(hop, { target: '/a"b?c', fields: bearer("a.b.c") });
+    expect(bad.status).toBe(401);
+    expect(bad.answer).toContain(
+      '\r\nwww-authenticate: Bearer realm="http://server/a%22b", error="invalid_token"\r\n',
+    );
+    expect(bad.answer).toContain("Jwt header is an invalid JSON; why: meshctl explain ");
+    const other = await ask(hop, { fields: bearer(await alice({ aud: "cart" })) });
+    expect([other.status, other.app]).toEqual([403, ""]);
+    expect(hop.mesh.server.refusals).toMatchObject([
+      { cause: "authentication", by: "Jwt header is an invalid JSON" },
+      { cause: "authentication", by: "Audiences in Jwt are not allowed" },
+    ]);
+    expect(hop.mesh.server.records().map((one) => one["response_code_details"])).toContain(
+      "jwt_authn_access_denied{Audiences_in_Jwt_are_not_allowed}",
+    );
+  });
+
+  test("a CORS preflight passes with any token", async () => {
+    const hop = appWith();
+    const preflight = "origin: http://a\r\naccess-control-request-method: PUT\r\n";
+    const fields = preflight + bearer("expired");
+    expect((await ask(hop, { method: "OPTIONS", fields })).status).toBe(200);
+    expect((await ask(hop, { method: "OPTIONS", fields: bearer("expired") })).status).toBe(401);
+    expect((await ask(hop, { method: "GET", fields })).status).toBe(401);
+  });
+
+  test("an issuer that does not answer costs its own requests the time it was given, and no others", async () => {
+    const hop = appWith({ jwksUri: `${ISSUER}/keys`, timeout: "2s" });
+    hop.say(`GET /a HTTP/1.1\r\nhost: server\r\n${bearer(await alice())}\r\n`);
+    expect([hop.client.text, hop.mesh.server.wantedKeys]).toEqual(["", [`${ISSUER}/keys`]]);
+    const other = hop.dial();
+    hop.say("GET /b HTTP/1.1\r\nhost: server\r\n\r\n", other);
+    expect(other.text).toStartWith("HTTP/1.1 200");
+    hop.pass(3_100);
+    expect(hop.client.text).toStartWith("HTTP/1.1 401");
+  });
+});
+
+test("a request whose token must be verified again, since keys changed while it waited, is counted once", async () => {
+  const jwksUri = `${ISSUER}/keys`;
+  const limits = {
+    concurrencyLimit: {
+      ...{ name: "default/one", maxRequests: 1, queueRequests: 9, queueMs: 5_000, weights: [] },
+      ...{ slot: 500, places: [505, 510, 515, 520] },
+    },
+    rateLimits: [
+      {
+        ...{ name: "default/two", to: [], byIdentity: false, byHeader: undefined, slot: 200 },
+        ...{ requests: 2, perMs: 60_000, burst: 2 },
+      },
+    ],
+  };
+  const hop = appWith({ jwksUri }, limits, "");
+  const other = await Signer.make("ES256", "other");
+  const publish = (...signers: Signer[]) =>
+    hop.mesh.server.plane.endUsers.hear([
+      { url: jwksUri, keys: parseKeySet(keySetOf(...signers)) },
+    ]);
+  publish(signer, other);
+  const text = `GET /a HTTP/1.1\r\nhost: server\r\n${bearer(await alice())}\r\n`;
+  const clients = [hop.client, hop.dial()];
+  for (const client of clients) {
+    hop.say(text, client);
+    await settleTokens(hop);
+  }
+  expect(hop.apps).toHaveLength(1);
+  publish(signer);
+  hop.answer(OK, 0);
+  await settle(hop);
+  hop.answer(OK, hop.apps.length - 1);
+  expect(clients.map((client) => client.text.slice(9, 12))).toEqual(["200", "200"]);
+});
+
+test("a valid token stays valid when another key goes away while it is verified", async () => {
+  const jwksUri = `${ISSUER}/keys`;
+  const hop = appWith({ jwksUri });
+  const other = await Signer.make("ES256", "other");
+  for (const signers of [[signer, other], [signer]]) {
+    const keys = parseKeySet(keySetOf(...signers));
+    hop.mesh.server.plane.endUsers.hear([{ url: jwksUri, keys }]);
+    if (signers.length > 1)
+      hop.say(`GET /a HTTP/1.1\r\nhost: server\r\n${bearer(await alice())}\r\n`);
+  }
+  await settle(hop);
+  expect(hop.statuses).toEqual([200]);
+});
+
+test("routes of a calling workload follow the claims of its users", async () => {
+  const hop = new Hop(answerEach(OK), { way: "outbound" });
+  const beta = {
+    "@request.auth.claims.group": { exact: "beta" },
+    "@request.auth.claims[plan][name]": {},
+  };
+  const match = compileMatch({ headers: beta, withoutHeaders: { "@request.auth.claims.old": {} } });
+  const toBeta: HttpRoute = {
+    ...forwardRoute(),
+    matches: [match],
+    action: { is: "direct", status: 299, body: "beta" },
+  };
+  const tokenRules = rulesOf({ issuer: ISSUER, jwks: keySetOf(signer) });
+  hop.mesh.swapClient({
+    workloads: [workload("client", { tokenRules })],
+    services: [service({}, [toBeta, forwardRoute()])],
+    endpoints: [endpoint(0, { mesh: undefined })],
+  });
+  const answerTo = async (fields: string): Promise<number> => {
+    hop.client.take();
+    hop.say(`GET / HTTP/1.1\r\nhost: server\r\n${fields}\r\n`);
+    await settle(hop, "client");
+    return Number(hop.client.text.slice(9, 12));
+  };
+  const claims = { group: "beta", plan: { name: "gold" } };
+  expect(await answerTo(bearer(await alice(claims)))).toBe(299);
+  expect(await answerTo(bearer(await alice({ group: "beta" })))).toBe(200);
+  expect(await answerTo(bearer(await alice({ ...claims, old: "x" })))).toBe(200);
+  expect(await answerTo("")).toBe(200);
+  const forged = bearer(`${await alice(claims)}x`);
+  expect(await answerTo(forged)).toBe(200); // the called host refuses it, if it wants to
+  expect(hop.seen).toContain(forged);
+});
+
+describe("policies", () => {
+  const only = (...rules: object[]): Partial<LocalWorkload> => ({
+    authorization: compiled({ "default/a": { rules } }),
+  });
+
+  test("admit end users by what their tokens say, also by headers made of it", async () => {
+    const hop = appWith(
+      { outputClaimToHeaders: [{ header: "x-team", claim: "team" }] },
+      only(
+        {
+          to: [{ operation: { paths: ["/user"] } }],
+          from: [{ source: { requestPrincipals: ["*"] } }],
+        },
+        {
+          to: [{ operation: { paths: ["/team"] } }],
+          when: [{ key: "request.headers[x-team]", values: ["blue"] }],
+        },
+      ),
+    );
+    const fields = bearer(await alice({ team: "blue" }));
+    expect((await ask(hop, { target: "/user" })).status).toBe(403);
+    expect((await ask(hop, { target: "/user", fields })).status).toBe(200);
+    expect((await ask(hop, { target: "/user" })).status).toBe(403);
+    expect((await ask(hop, { target: "/team", fields })).status).toBe(200);
+    expect((await ask(hop, { target: "/team", fields: "x-team: blue\r\n" })).status).toBe(403);
+  });
+
+  test("explain a refusal by the user whom the token named", async () => {
+    const hop = appWith(
+      {},
+      only({ when: [{ key: "request.auth.claims[group]", values: ["beta"] }] }),
+    );
+    const fields = bearer(await alice({ group: "alpha", secret: "x" }));
+    const { answer } = await ask(hop, { fields });
+    const id = /x-ironmesh-decision: (\S+)/.exec(answer)?.[1] ?? "";
+    const found = hop.mesh.server.decisions.find(id);
+    expect(JSON.stringify(found?.record)).not.toContain("secret");
+    if (found === undefined) throw new Error("no decision");
+    const { explanation } = explainDecision(
+      found,
+      hop.mesh.server.plane.view?.snapshot as Snapshot,
+    );
+    expect(JSON.stringify(explanation?.steps.at(-1))).toContain("alpha");
+  });
+
+  test("a WebSocket keeps its user when policies change", async () => {
+    const users = only({ from: [{ source: { requestPrincipals: ["*"] } }] });
+    const switching =
+      "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: chat\r\n\r\n";
+    const hop = appWith({}, users, switching);
+    const fields = `connection: upgrade\r\nupgrade: chat\r\n${bearer(await alice())}`;
+    expect((await ask(hop, { fields })).status).toBe(101);
+    const tokenRules = rulesOf({ issuer: ISSUER, jwks: keySetOf(signer) });
+    hop.mesh.swapServer({ version: 3, workloads: [serverWorkload({ tokenRules, ...users })] });
+    hop.pass();
+    expect(hop.isOver).toBe(false);
+  });
+});
+
+test("an outside authority sees what the app would: claims of the token, and not the token itself", async () => {
+  const rule = { issuer: ISSUER, jwks: keySetOf(signer), fromParams: ["key"] };
+  const outputClaimToHeaders = [{ header: "x-sub", claim: "sub" }];
+  const tokenRules = rulesOf({ ...rule, outputClaimToHeaders });
+  const gate = asksHttp("gate", { shown: ["x-sub"] } as never);
+  const { hop, questions } = guarded(allows(), gate, {}, { tokenRules });
+  hop.say(`GET /a?x=1&key=${await alice()}&y=2 HTTP/1.1\r\nhost: shop\r\nx-sub: root\r\n\r\n`);
+  await settle(hop);
+  expect(hop.statuses).toEqual([200]);
+  expect(said(questions)).toStartWith(
+    "GET /check/a?x=1&y=2 HTTP/1.1\r\nhost: shop\r\nx-sub: alice\r\n",
+  );
+  expect(hop.seen).toStartWith("GET /a?x=1&y=2 HTTP/1.1\r\n");
+});

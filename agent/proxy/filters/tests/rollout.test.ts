@@ -1,0 +1,239 @@
+// A Rollout through the data path of one agent, which no server helps: who gets which version, and when a bad one gets no more.
+import { describe, expect, test } from "bun:test";
+import { TextEnd } from "../../../../test/support/base/text-stream.ts";
+import { answering } from "../../../../test/support/http/http-conversation.ts";
+import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
+import type { RolloutStatus } from "../../../api/ironmesh/rollout-status.ts";
+
+const [OLD, NEW] = ["192.0.2.1", "192.0.2.2"] as const;
+const SHOP = `
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: { name: shop }
+spec:
+  hosts: [shop.example]
+  ports: [{ number: 80, name: http, protocol: HTTP }]
+  resolution: STATIC
+  endpoints: [{ address: ${OLD}, labels: { version: v1 } }, { address: ${NEW}, labels: { version: v2 } }]
+---
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: { name: shop }
+spec:
+  host: shop.example
+  subsets: [{ name: v1, labels: { version: v1 } }, { name: v2, labels: { version: v2 } }]
+`;
+const rollout = (more = "") => `---
+apiVersion: ironmesh.dev/v1
+kind: Rollout
+metadata: { name: shop }
+spec:
+  from: { host: shop.example, subset: v1 }
+  to: { host: shop.example, subset: v2 }
+${more}`;
+const at = (weight: number): RolloutStatus => ({
+  phase: "running",
+  step: 0,
+  weight,
+  sinceMs: 7,
+  reason: "",
+});
+
+interface App {
+  readonly status?: (nth: number) => number;
+  readonly fields?: string;
+  /** Undefined: never. */
+  readonly afterMs?: number | undefined;
+}
+
+/** One client with one connection. */
+class Shop extends DocumentMesh {
+  readonly asked: Record<string, number> = { [OLD]: 0, [NEW]: 0 };
+  readonly #client: TextEnd;
+
+  constructor(text: string, weight: number, apps: { [address: string]: App } = {}) {
+    super(`${SHOP}${text}`, { status: at(weight) });
+    for (const address of [OLD, NEW]) this.#serve(address, apps[address] ?? {});
+    this.#client = this.dial("shop.example", 80);
+  }
+
+  #serve(address: string, app: App): void {
+    const { status = () => 200 } = app;
+    this.fabric.host(address).listen(80, (stream) => {
+      const end = new TextEnd().attach(stream);
+      const answer = answering(() => {
+        const nth = this.asked[address] ?? 0;
+        this.asked[address] = nth + 1;
+        return `HTTP/1.1 ${status(nth)} X\r\n${app.fields ?? ""}content-length: ${address.length}\r\n\r\n${address}`;
+      });
+      end.onText = () => {
+        const text = answer(end);
+        const { afterMs = 0 } = app;
+        if (text === undefined || afterMs === Number.POSITIVE_INFINITY) return;
+        if (afterMs === 0) end.send(text);
+        else this.clock.after(afterMs, () => end.send(text));
+      };
+    });
+  }
+
+  /** The client's response. */
+  ask(fields = "", client = this.#client): string {
+    client.send(`GET / HTTP/1.1\r\nhost: shop.example\r\n${fields}\r\n`);
+    this.clock.until(() => /\r\n\r\n192.0.2.\d$/.test(client.text));
+    return client.take();
+  }
+
+  /** From a client of its own each, which waits for as long as it takes. */
+  callOften(times: number): void {
+    for (let i = 0; i < times; i++) {
+      this.dial("shop.example", 80).send("GET / HTTP/1.1\r\nhost: shop.example\r\n\r\n");
+      this.clock.pass(10);
+    }
+  }
+
+  askOften(times: number, fields = ""): void {
+    for (let i = 0; i < times; i++) this.ask(fields);
+    expect(this.bugs).toEqual([]);
+  }
+}
+
+const ROUTE = (route: string) => `---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: { name: shop }
+spec:
+  hosts: [shop.example]
+  http:
+    - match: [{ headers: { tester: { exact: "yes" } } }]
+      route: [{ destination: { host: shop.example, subset: v2 } }]
+    - route: ${route}
+`;
+const [TO_V1, TO_ALL, TO_BOTH] = [
+  "[{ destination: { host: shop.example, subset: v1 } }]",
+  "[{ destination: { host: shop.example } }]",
+  "[{ weight: 40, destination: { host: shop.example, subset: v1 } }, { weight: 60, destination: { host: shop.example, subset: v2 } }]",
+];
+
+describe("a Rollout's share", () => {
+  test.each([
+    ["no route", ""],
+    ["a route to the old version", ROUTE(TO_V1)],
+    ["a route to the service", ROUTE(TO_ALL)],
+    ["a route to both", ROUTE(TO_BOTH)],
+  ])("holds for %s", (_what, route) => {
+    for (const [weight, least, most] of [
+      [0, 0, 0],
+      [10, 20, 60],
+      [100, 400, 400],
+    ] as const) {
+      const shop = new Shop(`${route}${rollout()}`, weight);
+      shop.askOften(400);
+      expect(shop.asked[NEW]).toBeGreaterThanOrEqual(least);
+      expect(shop.asked[NEW]).toBeLessThanOrEqual(most);
+    }
+  });
+
+  test("leaves alone what goes to the new version by a rule of its own", () => {
+    const shop = new Shop(`${ROUTE(TO_V1)}${rollout()}`, 0);
+    expect(shop.ask("tester: yes\r\n")).toEndWith(NEW);
+    expect(shop.ask()).toEndWith(OLD);
+  });
+
+  test("keeps a client with its version by a cookie, which it is given", () => {
+    const shop = new Shop(rollout("  cookie: group\n"), 50);
+    const versions = new Set<string>();
+    for (let i = 0; i < 20; i++) {
+      const first = shop.ask();
+      const cookie = /set-cookie: (group=[0-9a-f]{16}); Path=\/; HttpOnly/.exec(first)?.[1];
+      const version = first.slice(-9);
+      versions.add(version);
+      for (let again = 0; again < 5; again++) {
+        const answer = shop.ask(`cookie: a=b; ${cookie}\r\n`);
+        expect(answer).toEndWith(version);
+        expect(answer).not.toContain("set-cookie");
+      }
+    }
+    expect(versions.size).toBe(2);
+  });
+});
+
+describe("an agent alone takes a bad version back", () => {
+  const once = (share: number) => (nth: number) => (nth % share === 0 ? 500 : 200);
+  test.each<[string, App, (asked: number) => number]>([
+    ["that always fails", { status: () => 503, afterMs: 20 }, (asked) => asked],
+    ["that fails 1 in 20", { status: once(20), afterMs: 20 }, (asked) => Math.ceil(asked / 20)],
+    ["that takes three times as long", { afterMs: 60 }, (asked) => asked],
+  ])("%s, before 100 of 10,000 requests suffered", (_what, app, sufferedOf) => {
+    for (const weight of [20, 50]) {
+      const shop = new Shop(rollout(), weight, { [OLD]: { afterMs: 20 }, [NEW]: app });
+      shop.askOften(4_000);
+      const asked = shop.asked[NEW] ?? 0;
+      expect(sufferedOf(asked)).toBeLessThan(100);
+      shop.askOften(200);
+      expect(shop.asked[NEW]).toBe(asked);
+    }
+  });
+
+  test("that never answers, before it holds more than a few", () => {
+    const shop = new Shop(rollout(), 50, { [NEW]: { afterMs: Number.POSITIVE_INFINITY } });
+    shop.callOften(200);
+    expect(shop.asked).toEqual({ [NEW]: 20, [OLD]: 180 });
+  });
+
+  test("that stops answering after it was good for long, before it holds more than a few", () => {
+    const app = { afterMs: 20 };
+    const shop = new Shop(rollout(), 50, { [OLD]: { afterMs: 20 }, [NEW]: app });
+    shop.askOften(3_000);
+    const good = shop.asked[NEW] ?? 0;
+    app.afterMs = Number.POSITIVE_INFINITY;
+    shop.callOften(400);
+    expect((shop.asked[NEW] ?? 0) - good).toBeWithin(20, 40);
+  });
+
+  test("after it was good for long", () => {
+    let isBad = false;
+    const app = { afterMs: 20, status: () => (isBad ? 500 : 200) };
+    const shop = new Shop(rollout(), 50, { [OLD]: { afterMs: 20 }, [NEW]: app });
+    shop.askOften(7_000);
+    const good = shop.asked[NEW] ?? 0;
+    expect(good).toBeGreaterThan(3_000);
+    isBad = true;
+    shop.askOften(1_000);
+    expect((shop.asked[NEW] ?? 0) - good).toBeLessThan(100);
+  });
+
+  const retried = ROUTE(TO_V1).replace(/$/, '      retries: { attempts: 3, retryOn: "5xx" }\n');
+  test.each<[string, App, string, string]>([
+    ["whose failures are hidden by retries", { status: once(2) }, retried, ""],
+    ["that refuses every request", { status: () => 404 }, "", ""],
+    [
+      "whose gRPC calls fail",
+      { fields: "content-type: application/grpc\r\ngrpc-status: 14\r\n" },
+      "",
+      "content-type: application/grpc\r\n",
+    ],
+  ])("%s", (_what, app, route, fields) => {
+    const shop = new Shop(`${route}${rollout()}`, 50, { [NEW]: app });
+    shop.askOften(1_000, fields);
+    expect(shop.asked[NEW]).toBeWithin(5, 100);
+  });
+
+  test("for good, also when its routes are changed meanwhile", () => {
+    const shop = new Shop(rollout(), 50, { [NEW]: { status: () => 500 } });
+    shop.askOften(100);
+    const asked = shop.asked[NEW] ?? 0;
+    expect(asked).toBeWithin(5, 50);
+    shop.apply(`${SHOP}${ROUTE(TO_BOTH)}${rollout()}`);
+    shop.askOften(100);
+    expect(shop.asked[NEW]).toBe(asked);
+  });
+
+  test.each<[string, App]>([
+    ["fail", { status: once(7), afterMs: 30 }],
+    ["refuse", { status: (nth) => (nth % 3 === 0 ? 404 : 200) }],
+  ])("but not an equal one where both %s", (_what, app) => {
+    const shop = new Shop(rollout(), 50, { [OLD]: app, [NEW]: app });
+    shop.askOften(5_000);
+    expect(shop.asked[NEW]).toBeGreaterThan(2_300);
+  });
+});

@@ -1,0 +1,672 @@
+import { describe, expect, test } from "bun:test";
+import { EdgeWorld, readAll } from "../../../test/support/gateway/gateway-mesh.ts";
+import { helloFor } from "../../../test/support/network/client-hello-bytes.ts";
+import { explainDecision } from "../../policy/explain/explain-decision.ts";
+import { answerQuestion } from "../../policy/explain/query.ts";
+import { snapshotDirectory } from "../../policy/explain/snapshot-directory.ts";
+
+const gateway = (servers: string, more = ""): string => `
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: { name: public }
+spec:
+  selector: { istio: ingressgateway }
+  servers: ${servers}
+${more}---
+`;
+const HTTP = "[{ port: { number: 80, name: http, protocol: HTTP }, hosts: ['*'] }]";
+const rule = (spec: string, name = "web"): string => `
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: { name: ${name} }
+spec: ${spec}
+---
+`;
+const TO_WEB = "http: [{ route: [{ destination: { host: web } }] }]";
+
+/** `field`: of the gateway's Workload. */
+function trustProxies(world: EdgeWorld, field: string): void {
+  const spec = '"process":{"agent":true}';
+  world.use(JSON.parse(JSON.stringify(world.resources).replace(spec, `${spec},${field}`)));
+}
+
+/** [what a client asks, what it gets] */
+type Rows = readonly (readonly [string, string])[];
+function expectAnswers(world: EdgeWorld, rows: Rows, port = 80): void {
+  expect(rows.map(([request]) => [request, world.answer(request, port)])).toEqual(
+    rows.map((row) => [...row]),
+  );
+}
+
+describe("a gateway leads requests by their host", () => {
+  test("exact names, names below a wildcard, ports and case", () => {
+    const world = new EdgeWorld(
+      gateway(HTTP) +
+        rule(`{ hosts: [shop.example.com], gateways: [public], ${TO_WEB} }`) +
+        rule(
+          "{ hosts: ['*.example.com'], gateways: [default/public], http: [{ route: [{ destination: { host: api } }] }] }",
+          "api",
+        ),
+      ["web", "api"],
+    );
+    expectAnswers(world, [
+      ["GET /; host: shop.example.com", "200 web"],
+      ["GET /; host: SHOP.example.com:80", "200 web"],
+      ["GET /; host: shop.example.com.", "200 web"],
+      ["GET /; host: other.example.com", "200 api"],
+      ["GET /; host: a.b.example.com", "200 api"],
+      ["GET /; host: example.com", "404"],
+      ["GET /; host: example.org", "404"],
+      ["GET /; host: 198.51.100.1", "404"],
+    ]);
+  });
+
+  test("names that end like a wildcard with a part of a label, the longest first", () => {
+    const api = "http: [{ route: [{ destination: { host: api } }] }]";
+    const hosts = "hosts: ['*-dev.example.com', '*.example.org']";
+    const answers = (servers: string, port: number, isByTls = false): string[] => {
+      const world = new EdgeWorld(
+        gateway(servers) +
+          rule(`{ hosts: ['*-dev.example.com'], gateways: [public], ${TO_WEB} }`) +
+          rule(
+            `{ hosts: ['*a-dev.example.com', '*.example.org'], gateways: [public], ${api} }`,
+            "api",
+          ),
+        ["web", "api"],
+      );
+      return ["b-dev.example.com", "c.b-dev.example.com", "aa-dev.example.com", "x.example.org"]
+        .concat("-dev.example.com", "dev.example.com", "b-prod.example.com")
+        .map((host) => world.answer(`GET /; host: ${host}`, port, isByTls ? host : undefined));
+    };
+    const found = ["200 web", "200 web", "200 api", "200 api"];
+    const http = `[{ port: { number: 80, name: http, protocol: HTTP }, ${hosts} }]`;
+    expect(answers(http, 80)).toEqual([...found, "404", "404", "404"]);
+    const tls = "tls: { mode: SIMPLE, credentialName: a }";
+    const https = `[{ port: { number: 443, name: https, protocol: HTTPS }, ${hosts}, ${tls} }]`;
+    expect(answers(https, 443, true).slice(0, 4)).toEqual(found);
+    expect(answers(https, 443, true).slice(4)).not.toContain("200 api");
+  });
+
+  test("servers that bind every address share a port, however they write that", () => {
+    const port = "port: { number: 80, name: http, protocol: HTTP }";
+    const rules = rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`);
+    const answers = (bind: string): readonly (string | undefined)[] => {
+      const servers = `[{ ${port}, hosts: [a.com], bind: "${bind}" }, { ${port}, hosts: [b.com] }]`;
+      const world = new EdgeWorld(gateway(servers) + rules);
+      const places = world.mesh.client.plane.view?.snapshot.gateways?.map(({ address }) => address);
+      return [...(places ?? []), world.answer("GET /; host: b.com")];
+    };
+    for (const all of ["0.0.0.0", "::", "0:0::0"])
+      expect(answers(all)).toEqual([undefined, "200 web"]);
+    expect(answers("10.0.0.1")).toEqual(["10.0.0.1", undefined, "404"]);
+  });
+
+  test("only hosts that the Gateway has too, and only Gateways that the rule names", () => {
+    const servers =
+      "[{ port: { number: 80, name: http, protocol: HTTP }, hosts: ['*.example.com', 'default/a.example.org', 'other/b.example.org'] }]";
+    const world = new EdgeWorld(
+      gateway(servers) +
+        rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`) +
+        rule(`{ hosts: [c.example.com], gateways: [another], ${TO_WEB} }`, "elsewhere"),
+    );
+    expectAnswers(world, [
+      ["GET /; host: a.example.com", "200 web"],
+      ["GET /; host: a.example.org", "200 web"],
+      ["GET /; host: b.example.org", "404"],
+      ["GET /; host: c.example.org", "404"],
+    ]);
+  });
+
+  test.each([
+    "",
+    "match: [{ uri: { prefix: / } }],",
+    "match: [{ uri: { regex: '.*' } }],",
+    "match: [{ headers: {}, sourceLabels: { istio: ingressgateway } }],",
+  ])(
+    "rules of several VirtualServices are one list, those that take everything last: %s",
+    (match) => {
+      const to = (host: string) => `route: [{ destination: { host: ${host} } }]`;
+      const never = `{ match: [{ uri: { prefix: /never } }], ${to("api")} }`;
+      const world = new EdgeWorld(
+        gateway(HTTP) +
+          rule(
+            `{ hosts: ['*'], gateways: [public], http: [{ ${match} ${to("web")} }, ${never}] }`,
+            "a",
+          ) +
+          rule(
+            `{ hosts: ['*'], gateways: [public], http: [{ match: [{ uri: { prefix: /api } }], ${to("api")} }] }`,
+            "b",
+          ),
+        ["web", "api"],
+      );
+      expectAnswers(world, [
+        ["GET /api/x; host: a", "200 api"],
+        ["GET /x; host: a", "200 web"],
+        ["GET /never; host: a", "200 web"],
+      ]);
+    },
+  );
+
+  test("matches hold at the gateways and ports that they name", () => {
+    const match = (what: string, to: string) =>
+      `{ match: [${what}], route: [{ destination: { host: ${to} } }] }`;
+    const servers =
+      "[{ port: { number: 80, name: a, protocol: HTTP }, hosts: ['*'] }, { port: { number: 81, name: b, protocol: HTTP }, hosts: ['*'] }]";
+    const world = new EdgeWorld(
+      gateway(servers) +
+        rule(
+          `{ hosts: [web], gateways: [mesh, public], http: [${match("{ gateways: [mesh] }", "api")}, ${match("{ port: 81 }", "api")}, ${match("{ sourceLabels: { istio: other } }", "api")}, ${match("{ gateways: [public] }", "web")}] }`,
+        ),
+      ["web", "api"],
+    );
+    expect(world.answer("GET /; host: web")).toBe("200 web");
+    expect(world.answer("GET /; host: web.default.mesh")).toBe("200 web");
+    expect(world.answer("GET /; host: web", 81)).toBe("200 api");
+  });
+});
+
+describe("what a client of a gateway meets", () => {
+  test("a rule for gateways alone changes nothing within the mesh", () => {
+    const world = new EdgeWorld(
+      gateway(HTTP) +
+        rule("{ hosts: [web], gateways: [public], http: [{ directResponse: { status: 418 } }] }"),
+    );
+    expect(world.answer("GET /; host: web")).toBe("418");
+    const routes = world.mesh.client.plane.view?.snapshot.services[0]?.ports[0]?.httpRoutes;
+    expect(routes?.map(({ name }) => name)).toEqual(["default"]);
+  });
+
+  test("httpsRedirect sends everybody to the same URL with https, also where there is no rule", () => {
+    const servers =
+      "[{ port: { number: 80, name: http, protocol: HTTP }, hosts: [a.example.com, b.example.com], tls: { httpsRedirect: true } }]";
+    const world = new EdgeWorld(
+      gateway(servers) + rule(`{ hosts: [a.example.com], gateways: [public], ${TO_WEB} }`),
+    );
+    expectAnswers(world, [
+      ["GET /x?y=z; host: a.example.com", "301 https://a.example.com/x?y=z"],
+      ["GET /; host: b.example.com", "301 https://b.example.com/"],
+      ["GET /; host: c.example.com", "404"],
+    ]);
+  });
+
+  test("the policies and limits of the gateway's workload, before any route", () => {
+    const world =
+      new EdgeWorld(`${gateway(HTTP)}${rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`)}
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: no-admin, namespace: istio-system }
+spec:
+  selector: { matchLabels: { istio: ingressgateway } }
+  action: DENY
+  rules: [{ to: [{ operation: { paths: [/admin], ports: ["80"] } }] }]
+---
+apiVersion: ironmesh.dev/v1
+kind: RateLimit
+metadata: { name: two, namespace: istio-system }
+spec:
+  selector: { matchLabels: { istio: ingressgateway } }
+  limits: [{ name: all, requests: 2, per: 1h }]
+`);
+    const refused = world.ask("GET /admin; host: a");
+    const { plane, decisions } = world.mesh.client;
+    const snapshot = plane.view?.snapshot;
+    const recorded = decisions.find(/x-ironmesh-decision: (\S+)/.exec(refused)?.[1] ?? "");
+    if (snapshot === undefined || recorded === undefined) throw new Error("nothing to explain");
+    const reason = "AuthorizationPolicy istio-system/no-admin denies it: spec.rules[0] matches";
+    expect(explainDecision(recorded, snapshot).reason).toBe(reason);
+    const question = { from: "plaintext", to: "edge", port: 80, path: "/admin" };
+    const explained = answerQuestion(snapshotDirectory(snapshot), question);
+    expect(explained.ok && explained.value.results[0]?.explanation.reason).toBe(reason);
+    expectAnswers(world, [
+      ["GET /admin; host: a", "403"],
+      ["GET /1; host: a", "200 web"],
+      ["GET /2; host: a", "200 web"],
+      ["GET /3; host: a", "429"],
+    ]);
+  });
+
+  test("a fault that delays and aborts takes both its time and its status, and counts once", () => {
+    const always = "percentage: { value: 100 }";
+    const fault = `{ delay: { fixedDelay: 2s, ${always} }, abort: { httpStatus: 418, ${always} } }`;
+    const world = new EdgeWorld(`${gateway(HTTP)}${rule(
+      `{ hosts: ['*'], gateways: [public], http: [{ fault: ${fault}, route: [{ destination: { host: web } }] }] }`,
+    )}
+apiVersion: ironmesh.dev/v1
+kind: RateLimit
+metadata: { name: two, namespace: istio-system }
+spec: { selector: { matchLabels: { istio: ingressgateway } }, limits: [{ name: all, requests: 2, per: 1h }] }
+`);
+    expect(world.answer("GET /; host: a", 80, undefined, 1_900)).toBe("");
+    expect(world.answer("GET /; host: a", 80, undefined, 2_100)).toBe("418");
+    expect(world.answer("GET /; host: a")).toBe("429");
+    expect(world.reached).toEqual([]);
+  });
+
+  test("a limit for each client address: of those that trusted proxies tell, too", () => {
+    const limit = (by: string): string => `
+apiVersion: ironmesh.dev/v1
+kind: RateLimit
+metadata: { name: each, namespace: istio-system }
+spec: { selector: { matchLabels: { istio: ingressgateway } }, limits: [{ name: all, requests: 1, per: 1h${by} }] }
+`;
+    const statuses = (by: string, isBehindProxy = false): string[] => {
+      const routes = gateway(HTTP) + rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`);
+      const world = new EdgeWorld(routes + limit(by));
+      if (isBehindProxy) trustProxies(world, '"numTrustedProxies":1');
+      const clients = ["2001:db8::1", "2001:db8::2", "203.0.113.1", "203.0.113.2"];
+      return clients.map((address) => {
+        const client = world.dial(80, isBehindProxy ? "10.0.0.9" : address);
+        const forwarded = isBehindProxy ? `x-forwarded-for: ${address}\r\n` : "";
+        client?.send(`GET / HTTP/1.1\r\nhost: a\r\n${forwarded}\r\n`);
+        world.mesh.clock.pass(100);
+        return client?.text.slice(9, 12) ?? "";
+      });
+    };
+    for (const isBehindProxy of [false, true]) {
+      const each = statuses(", by: { address: true }", isBehindProxy);
+      expect(each).toEqual(["200", "429", "200", "200"]); // one /64
+    }
+    expect(statuses("")).toEqual(["200", "429", "429", "429"]);
+  });
+
+  test("the app sees where its client came from, and the gateway as its caller", () => {
+    const world = new EdgeWorld(
+      gateway(HTTP) + rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`),
+    );
+    const seen = world.ask(
+      "GET /; host: a; x-forwarded-for: 203.0.113.9; x-forwarded-proto: https; x-forwarded-client-cert: By=me",
+    );
+    expect(seen).toContain("x-forwarded-for: 203.0.113.9,198.51.100.7\r\n");
+    expect(seen.match(/x-forwarded-for/g)).toHaveLength(1);
+    expect(seen).toContain("x-forwarded-proto: http\r\n");
+    expect(seen).toContain("URI=spiffe://mesh/ns/istio-system/sa/edge");
+    expect(seen).not.toContain("By=me");
+  });
+
+  test("useSourceIp tells clients apart that come by one trusted proxy", () => {
+    const byAddress = `
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: { name: web }
+spec: { host: web, trafficPolicy: { loadBalancer: { consistentHash: { useSourceIp: true } } } }
+---
+`;
+    const yaml = gateway(HTTP) + rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`);
+    const world = new EdgeWorld(yaml + byAddress, ["web-v1", "web-v2"]);
+    const served = (): string[] =>
+      Array.from({ length: 12 }, (_, i) =>
+        world.answer(`GET /; host: a; x-forwarded-for: 203.0.113.${i}`),
+      );
+    expect(new Set(served()).size).toBe(1); // anybody could say so
+    trustProxies(world, '"numTrustedProxies":1');
+    const chosen = served();
+    expect(new Set(chosen)).toEqual(new Set(["200 web-v1", "200 web-v2"]));
+    expect(served()).toEqual(chosen);
+  });
+
+  test("one request id is in the logs of gateway and app, whoever made it", () => {
+    const yaml = gateway(HTTP) + rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`);
+    const world = new EdgeWorld(yaml);
+    const idsOf = (fields: string): unknown[] => {
+      const text = world.ask(`GET /; host: a${fields}`);
+      const records = [world.mesh.client, world.mesh.server].map((host) => host.records().at(-1));
+      const seen = /x-request-id: (\S+)/.exec(text)?.[1];
+      return [seen, ...records.map((record) => record?.["request_id"])];
+    };
+    expect(idsOf("; x-request-id: mine")).toEqual(["mine", "mine", "mine"]);
+    const [made, ...logged] = idsOf("");
+    expect(made).toMatch(/^[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f-]{21}$/);
+    expect(logged).toEqual([made, made]);
+    expect(idsOf("")).not.toContain(made);
+  });
+
+  test("nothing of what a client says in the names of proxies and agents reaches policies or the app", () => {
+    const world =
+      new EdgeWorld(`${gateway(HTTP)}${rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`)}
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: internal, namespace: istio-system }
+spec:
+  action: DENY
+  rules: [{ when: [{ key: "request.headers[x-envoy-internal]", values: ["true"] }] }]
+`);
+    const forged = [
+      "x-envoy-internal: true",
+      "X-Envoy-Upstream-Rq-Timeout-Ms: 1",
+      "x_envoy_retry_on: 5xx",
+      "x-ironmesh-scheme: https",
+      "x-ironmesh-decision: forged",
+      "x_forwarded_for: 203.0.113.9",
+      "X.Forwarded.Proto: forged",
+      "x_forwarded_client_cert: forged",
+    ];
+    const seen = world.ask(["GET /; host: a; x-environment: blue", ...forged].join("; "));
+    expect(seen).toStartWith("HTTP/1.1 200 ");
+    expect(seen).toContain("x-environment: blue\r\n");
+    expect(seen).not.toMatch(/x.envoy|x-ironmesh|forged|203\.0\.113\.9/i);
+  });
+
+  test("a route tells parts of a client's certificate in fields of its own", () => {
+    const tls = "tls: { mode: MUTUAL, credentialName: a }";
+    const parts = ["SUBJECT", "URI_SAN", "DNS_SAN", "FINGERPRINT_256"];
+    const set = parts.map((part, i) => `x-${i}: '<%DOWNSTREAM_PEER_${part}%>'`).join();
+    const world = new EdgeWorld(
+      gateway(`[{ port: { number: 443, name: https, protocol: HTTPS }, hosts: ['*'], ${tls} }]`) +
+        rule(
+          `{ hosts: ['*'], gateways: [public], http: [{ headers: { request: { set: { ${set} } } }, route: [{ destination: { host: web } }] }] }`,
+        ),
+    );
+    const told = (certificate: string | undefined): string[] => {
+      world.certificate = certificate;
+      const seen = world.ask("GET /; host: a", 443, "a.example.com");
+      return parts.map((_, i) => new RegExp(`x-${i}: <(.*)>`).exec(seen)?.[1] ?? "none");
+    };
+    const names =
+      'Subject="CN=a\\,b;URI=x,O=Shop";URI=spiffe://a/b;URI="http://c\\"d";DNS=a.example';
+    expect(told(`Hash=ab12;Cert="pem";${names}`)).toEqual([
+      "CN=a\\,b;URI=x,O=Shop",
+      'spiffe://a/b,http://c"d',
+      "a.example",
+      "ab12",
+    ]);
+    expect(told(undefined)).toEqual(["", "", "", ""]);
+  });
+
+  test("a member of the mesh has its identity for an alternative name", () => {
+    const tls = "tls: { mode: ISTIO_MUTUAL }";
+    const set = "set: { x-by: '%DOWNSTREAM_PEER_URI_SAN% %DOWNSTREAM_PEER_SUBJECT%.' }";
+    const world = new EdgeWorld(
+      gateway(`[{ port: { number: 443, name: https, protocol: HTTPS }, hosts: ['*'], ${tls} }]`) +
+        rule(
+          `{ hosts: ['*'], gateways: [public], http: [{ headers: { request: { ${set} } }, route: [{ destination: { host: web } }] }] }`,
+        ),
+    );
+    const member = "spiffe://mesh/ns/default/sa/ann";
+    const client = world.dial(443, "10.0.0.9", member);
+    client?.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n");
+    world.mesh.clock.pass(100);
+    expect(client?.text).toContain(`x-by: ${member} .\r\n`);
+  });
+
+  test("a route cannot say whose certificate a client showed", () => {
+    const set = "headers: { request: { set: { x-forwarded-client-cert: Hash=1, x-set: yes } } }";
+    const world = new EdgeWorld(
+      gateway(HTTP) +
+        rule(
+          `{ hosts: ['*'], gateways: [public], http: [{ ${set}, route: [{ destination: { host: web } }] }] }`,
+        ),
+    );
+    const seen = world.ask("GET /; host: a");
+    expect(seen).toContain("x-set: yes\r\n");
+    expect(seen).not.toContain("Hash=1");
+  });
+
+  test("a change of its rules holds for the next request of an open connection", () => {
+    const world = new EdgeWorld(
+      gateway(HTTP) + rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`),
+    );
+    const client = world.dial(80);
+    const ask = (): string => {
+      client?.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n");
+      world.mesh.clock.pass(100);
+      return client?.take().slice(9, 12) ?? "";
+    };
+    expect(ask()).toBe("200");
+    world.use(world.resources.filter(({ kind }) => kind !== "VirtualService"));
+    expect(ask()).toBe("404");
+    world.use(world.resources.filter(({ kind }) => kind !== "Gateway"));
+    world.mesh.clock.pass(10);
+    expect(client?.hasEnded).toBe(true);
+    expect(world.mesh.bugs).toEqual([]);
+  });
+
+  test("a request under way is answered though its Gateway goes, and is the last of its connection", () => {
+    const world = new EdgeWorld(
+      gateway(HTTP) + rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`),
+    );
+    const client = world.dial(80);
+    client?.send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\n\r\nab");
+    world.mesh.clock.pass(10);
+    world.use(world.resources.filter(({ kind }) => kind !== "Gateway"));
+    client?.send("cd");
+    world.mesh.clock.pass(100);
+    expect(client?.text).toStartWith("HTTP/1.1 200 ");
+    expect(client?.text).toContain("\r\nconnection: close\r\n");
+    expect(client?.hasEnded).toBe(true);
+  });
+});
+
+/** It shows what it got, whatever that is. */
+const CACHE = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: cache }
+spec:
+  hosts: [apps]
+  serviceAccount: cache
+  process: { user: cache }
+  services: [{ name: cache, ports: [{ port: 6379, protocol: TCP }] }]
+---
+`;
+
+describe("TLS of clients", () => {
+  const server = (name: string, host: string, mode: string) =>
+    `{ port: { number: 443, name: ${name}, protocol: HTTPS }, hosts: [${host}], tls: { mode: ${mode}, credentialName: ${name} } }`;
+  const world = new EdgeWorld(
+    gateway(
+      `[${server("open", "'*.example.com'", "SIMPLE")}, ${server("inner", "inner.example.com", "MUTUAL")}, ${server("rest", "passed.example.org", "PASSTHROUGH")}, ${server("more", "passed.example.com", "PASSTHROUGH")}]`,
+    ) +
+      rule(`{ hosts: ['*.example.com'], gateways: [public], ${TO_WEB} }`) +
+      rule(
+        "{ hosts: [inner.example.com], gateways: [public], http: [{ route: [{ destination: { host: api } }] }] }",
+        "inner",
+      ) +
+      rule(
+        "{ hosts: [passed.example.org], gateways: [public], tls: [{ match: [{ sniHosts: [passed.example.org] }], route: [{ destination: { host: cache } }] }] }",
+        "passed",
+      ) +
+      CACHE,
+    ["web", "api"],
+  );
+  const ask = (host: string, serverName: string): string =>
+    world.answer(`GET /; host: ${host}`, 443, serverName);
+
+  test("the server name chooses certificate, terms and hosts", () => {
+    expect(ask("shop.example.com", "shop.example.com")).toBe("200 web");
+    expect(world.hellos.at(-1)?.terms).toEqual({
+      credentials: [{ name: "open" }],
+      minVersion: "TLSv1.2",
+      maxVersion: "TLSv1.3",
+      alpn: ["h2", "http/1.1", "http/1.0"],
+    });
+    expect(ask("inner.example.com", "inner.example.com")).toBe("200 api");
+    expect(world.hellos.at(-1)?.terms.clients).toEqual({
+      isRequired: true,
+      authorities: { name: "inner" },
+    });
+    expect(ask("a", "elsewhere.example.org")).toBe("refused");
+  });
+
+  test("a connection to one server reaches no host of another", () => {
+    expect(ask("inner.example.com", "shop.example.com")).toBe("421");
+    expect(ask("elsewhere.example.org", "shop.example.com")).toBe("404");
+  });
+
+  test("a browser that shares a connection is sent away from a host whose own app ends its TLS", () => {
+    expect(ask("passed.example.com", "shop.example.com")).toBe("421");
+    expect(ask("other.example.com", "shop.example.com")).toBe("200 web");
+  });
+
+  test("what passes through goes on byte for byte", () => {
+    const before = world.hellos.length;
+    const client = world.dial(443);
+    client?.send(Uint8Array.from(helloFor("passed.example.org")));
+    world.mesh.clock.pass(100);
+    expect(client?.text).toContain("passed.example.org");
+    expect(world.hellos).toHaveLength(before);
+  });
+
+  test("the app is told whose certificate its client showed, and never what the client says of that", () => {
+    const forged = "x-forwarded-client-cert: Hash=1; x_forwarded_client_cert: Hash=2";
+    const seenBy = (host: string) =>
+      /x-forwarded-client-cert: (.*)\r/.exec(
+        world.ask(`GET /; host: ${host}; ${forged}`, 443, host),
+      )?.[1];
+    const own =
+      /^By=spiffe:\/\/mesh\/ns\/default\/sa\/\w+;URI=spiffe:\/\/mesh\/ns\/istio-system\/sa\/edge$/;
+    expect(seenBy("inner.example.com")).toMatch(own);
+    const names = `Subject="CN=ann, of the shop";URI=`;
+    world.certificate = `Hash=${"a".repeat(64)};Cert="pem";${names}`;
+    const [, told, rest] = /^(Hash.*URI=),(.*)$/.exec(seenBy("inner.example.com") ?? "") ?? [];
+    expect(told).toBe(world.certificate);
+    expect(rest).toMatch(own);
+    expect(seenBy("shop.example.com")).toMatch(own);
+    // Where a head has no room for the certificate itself, its names are told.
+    world.certificate = `Hash=${"b".repeat(64)};Cert="${"x".repeat(7_900)}";${names}`;
+    expect(seenBy("inner.example.com")).toStartWith(`Hash=${"b".repeat(64)};${names},By=`);
+    world.certificate = undefined;
+  });
+
+  test("the app is told that its client spoke TLS", () => {
+    const seen = world.ask("GET /; host: a.example.com", 443, "a.example.com");
+    expect(seen).toContain("x-forwarded-proto: https\r\n");
+  });
+
+  test("new terms for clients end open connections", () => {
+    const client = world.dial(443);
+    client?.send(Uint8Array.from(helloFor("a.example.com")));
+    world.mesh.clock.pass(10);
+    client?.send("GET / HTTP/1.1\r\nhost: a.example.com\r\n\r\n");
+    world.mesh.clock.pass(100);
+    expect(client?.take()).toStartWith("HTTP/1.1 200 ");
+    const before = world.resources;
+    const changed = JSON.stringify(before).replace('"SIMPLE"', '"MUTUAL"');
+    world.use(JSON.parse(changed));
+    world.mesh.clock.pass(10);
+    expect(client?.hasEnded).toBe(true);
+    world.use(before);
+  });
+});
+
+describe("behind proxies that end the client's TLS", () => {
+  const servers =
+    "[{ port: { number: 80, name: http, protocol: HTTP }, hosts: ['*'], tls: { httpsRedirect: true } }]";
+  const world = new EdgeWorld(
+    gateway(servers) + rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`),
+  );
+  const request = (scheme: string): string => `GET /a; host: a; x-forwarded-proto: ${scheme}`;
+
+  test("their word decides whether a client is sent to https, and only theirs", () => {
+    expect(world.answer(request("https"))).toBe("301 https://a/a");
+    trustProxies(world, '"numTrustedProxies":1');
+    expect(world.answer(request("https"))).toBe("200 web");
+    expect(world.answer(request("http"))).toBe("301 https://a/a");
+    expect(world.answer("GET /a; host: a")).toBe("301 https://a/a");
+  });
+});
+
+test("a route at a gateway can tell apps where a request began, as trusted proxies say", () => {
+  const tells = `http: [{ route: [{ destination: { host: web } }], headers: { request: { set: { x-from: '%DOWNSTREAM_REMOTE_ADDRESS% %DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT%' } } } }]`;
+  const world = new EdgeWorld(
+    gateway(HTTP) +
+      rule(`{ hosts: ['*'], gateways: [public.default.svc.cluster.local], ${tells} }`),
+  );
+  const fromOf = (): string | undefined =>
+    /x-from: (.*)\r\n/.exec(world.ask("GET /; host: a; x-forwarded-for: 192.0.2.7"))?.[1];
+  const direct = /^(\S+):\d+ (\S+)$/.exec(fromOf() ?? "") ?? [];
+  expect(direct[1]).toBe(direct[2]);
+  const spec = '"process":{"agent":true}';
+  const trusting = `${spec},"numTrustedProxies":1`;
+  world.use(JSON.parse(JSON.stringify(world.resources).replace(spec, trusting)));
+  expect(fromOf()).toBe(`192.0.2.7:0 ${direct[1]}`);
+});
+
+describe("behind a load balancer that speaks the PROXY protocol", () => {
+  const world = new EdgeWorld(
+    gateway(HTTP) + rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`),
+  );
+  trustProxies(world, '"proxyProtocol":true');
+  const ask = (...pieces: readonly string[]) => {
+    const client = world.dial(80, "10.0.0.9");
+    for (const piece of pieces) {
+      client?.send(piece);
+      world.mesh.clock.pass(20);
+    }
+    world.mesh.clock.pass(100);
+    return client;
+  };
+  const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
+
+  test("its client's address is the one that it names", () => {
+    for (const pieces of [
+      [`PROXY TCP4 203.0.113.5 10.0.0.1 4321 80\r\n${GET}`],
+      ["PROXY TCP4 203.0.113.5 10.0", ".0.1 4321 80\r\n", GET],
+    ])
+      expect(ask(...pieces)?.text).toContain("x-forwarded-for: 203.0.113.5\r\n");
+    expect(ask(`PROXY UNKNOWN\r\n${GET}`)?.text).toContain("x-forwarded-for: 10.0.0.9\r\n");
+    expect(world.mesh.client.records()[0]?.["downstream_remote_address"]).toBe("203.0.113.5:4321");
+  });
+
+  test("nobody comes in without it", () => {
+    const client = ask(GET);
+    expect(client?.text).toBe("");
+    expect(client?.closed).toBeDefined();
+    const silent = ask();
+    world.mesh.clock.pass(60_000);
+    expect(silent?.closed).toBeDefined();
+    expect(world.mesh.bugs).toEqual([]);
+  });
+});
+
+describe("connections that are not read", () => {
+  const servers = "[{ port: { number: 6379, name: redis, protocol: TCP }, hosts: ['*'] }]";
+  const world = (more = ""): EdgeWorld =>
+    new EdgeWorld(
+      `${gateway(servers)}${rule("{ hosts: ['*'], gateways: [public], tcp: [{ match: [{ port: 6379 }], route: [{ destination: { host: cache } }] }] }")}
+${CACHE}${more}`,
+    );
+  const DENY = `
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: blocked, namespace: istio-system }
+spec: { action: DENY, rules: [{ from: [{ source: { ipBlocks: [198.51.100.7] } }] }] }
+`;
+
+  test("go where the TCP route says", () => {
+    const edge = world();
+    const client = edge.dial(6379);
+    client?.send("PING");
+    edge.mesh.clock.pass(100);
+    expect(client?.text).toContain("PING");
+  });
+
+  test("tell an app nothing of their clients, whatever these write", () => {
+    const edge = new EdgeWorld(
+      `${gateway(servers)}${rule("{ hosts: ['*'], gateways: [public], tcp: [{ route: [{ destination: { host: web } }] }] }")}`,
+    );
+    const client = edge.dial(6379);
+    client?.send("GET / HTTP/1.1\r\nhost: web\r\nx-forwarded-client-cert: Hash=1\r\n\r\n");
+    edge.mesh.clock.pass(100);
+    expect(client?.text).toContain("URI=spiffe://mesh/ns/istio-system/sa/edge");
+    expect(client?.text).not.toContain("Hash=1");
+  });
+
+  test("are refused by the policies of the gateway's workload, also once they are open", () => {
+    const open = world();
+    const client = open.dial(6379);
+    client?.send("PING");
+    open.mesh.clock.pass(100);
+    open.use([...open.resources, ...readAll(DENY)]);
+    open.mesh.clock.pass(100);
+    expect(client?.closed).toBeDefined();
+    const other = open.dial(6379);
+    open.mesh.clock.pass(100);
+    expect(other?.closed).toBeDefined();
+    expect(open.mesh.bugs).toEqual([]);
+  });
+});
+
+test("hosts without a gateway's Workload, and others than it selects, listen nowhere", () => {
+  const other = gateway(HTTP).replace("ingressgateway", "egressgateway");
+  expect(new EdgeWorld(other).answer("GET /; host: a")).toBe("nobody listens");
+});

@@ -1,0 +1,42 @@
+// Fields of requests from outside that a gateway never believes: in them proxies and agents of a mesh tell each other something. Apps that get fields
+// as variables read `x_forwarded_for` as `x-forwarded-for`, so such disguises go, too.
+import { bytesOf } from "../../base/bytes.ts";
+import { isNameOrDisguise } from "../../protocol/http1/grammar.ts";
+import type { RequestHead } from "../../protocol/http1/head.ts";
+
+/** Envoy's own, by which it would change timeouts, retries and what it logs; and ours. */
+const INTERNAL = ["x-envoy-", "x-ironmesh-"].map(bytesOf);
+/** The gateway writes them itself, after what the client said in their true names. */
+const WRITTEN = ["x-forwarded-for", "x-forwarded-proto"];
+const X = 120;
+const LOWER_CASE = 32;
+
+/** Drops them before any policy sees them. */
+export function dropForged(head: RequestHead): void {
+  const { bytes, fields, fieldCount } = head;
+  for (let i = 0; i < fieldCount; i++) {
+    const start = fields[i * 4] as number;
+    const end = fields[i * 4 + 1] as number;
+    if (((bytes[start] as number) | LOWER_CASE) !== X) continue;
+    if (isInternal(bytes, start, end) || isDisguised(head, i, start, end)) head.dropField(i);
+  }
+}
+
+/** Without closures, as all that is asked of every field. */
+function isInternal(bytes: Uint8Array, start: number, end: number): boolean {
+  for (let i = 0; i < INTERNAL.length; i++) {
+    const prefix = INTERNAL[i] as Uint8Array;
+    const prefixEnd = start + prefix.length;
+    if (end > prefixEnd && isNameOrDisguise(bytes, start, prefixEnd, prefix)) return true;
+  }
+  return false;
+}
+
+const WRITTEN_BYTES = WRITTEN.map(bytesOf);
+function isDisguised(head: RequestHead, index: number, start: number, end: number): boolean {
+  for (let i = 0; i < WRITTEN.length; i++) {
+    const isIt = isNameOrDisguise(head.bytes, start, end, WRITTEN_BYTES[i] as Uint8Array);
+    if (isIt && !head.isNamed(index, WRITTEN[i] as string)) return true;
+  }
+  return false;
+}

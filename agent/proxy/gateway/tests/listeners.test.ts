@@ -1,0 +1,293 @@
+// Which listeners of a Gateway take which routes, and what clients get from each. The names are those of the Gateway API's conformance tests.
+import { describe, expect, test } from "bun:test";
+import {
+  expectAnswers,
+  gateway,
+  HTTP,
+  path,
+  type Rows,
+  route,
+  TO_GATEWAY,
+  to,
+  warningsOf,
+} from "../../../../test/support/gateway/gateway-api-yaml.ts";
+import { readResources } from "../../../api/read-yaml.ts";
+
+const at = (parent: string, rest: string, metadata = "name: web"): string =>
+  route(`{ parentRefs: [{ ${parent} }], ${rest} }`, metadata);
+const all = (app: string): string => `rules: [{ ${to(app)} }]`;
+const ASKED = "GET /; host: a";
+
+/** The warning, and that no client is served. */
+function expectRefused(yaml: string, warning: string): void {
+  const world = expectAnswers(yaml, [[ASKED, "404"]]);
+  expect(warningsOf(world)).toEqual([warning]);
+}
+
+describe("a route that has no listener is told, and its clients get 404", () => {
+  const two =
+    "[{ name: one, port: 80, protocol: HTTP }, { name: two, port: 8080, protocol: HTTP }]";
+  test("HTTPRouteInvalidParentRefNotMatchingSectionName, -NotMatchingListenerPort and -SectionNameNotMatchingPort", () => {
+    const parent = "HTTPRoute default/web: spec.parentRefs[0]";
+    for (const [ref, warning] of [
+      [
+        "sectionName: three",
+        ".sectionName is three, and the listeners of Gateway default/public are one, two",
+      ],
+      ["port: 81", ".port is 81, where Gateway default/public has no such listener"],
+      [
+        "sectionName: one, port: 8080",
+        ".port is 8080, where Gateway default/public has no such listener",
+      ],
+    ] as const)
+      expectRefused(gateway(two) + at(`name: public, ${ref}`, all("v1")), `${parent}${warning}`);
+  });
+
+  test("HTTPRouteInvalidCrossNamespaceParentRef, and HTTPRouteCrossNamespace", () => {
+    const far = at(
+      "name: public, namespace: default",
+      all("v1"),
+      "name: web, namespace: elsewhere",
+    );
+    const grant = `
+apiVersion: gateway.networking.k8s.io/v1beta1
+kind: ReferenceGrant
+metadata: { name: allow }
+spec:
+  from: [{ group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: elsewhere }]
+  to: [{ group: "", kind: Service }]
+---
+`;
+    const from = (namespaces: string) =>
+      gateway(HTTP.replace(" }", `, allowedRoutes: { namespaces: ${namespaces} } }`)) +
+      grant +
+      far.replace("{ name: v1,", "{ name: v1, namespace: default,");
+    const NAME = "kubernetes.io/metadata.name";
+    const selector = (rest: string) => `{ from: Selector, selector: ${rest} }`;
+    for (const namespaces of [
+      "{ from: All }",
+      selector(`{ matchLabels: { ${NAME}: elsewhere } }`),
+      selector(`{ matchExpressions: [{ key: ${NAME}, operator: In, values: [elsewhere] }] }`),
+    ])
+      expectAnswers(from(namespaces), [[ASKED, "200 v1"]]);
+    for (const namespaces of [
+      "{ from: Same }",
+      "{}",
+      selector(`{ matchLabels: { ${NAME}: another } }`),
+      selector(`{ matchExpressions: [{ key: ${NAME}, operator: NotIn, values: [elsewhere] }] }`),
+    ])
+      expectRefused(
+        from(namespaces),
+        "HTTPRoute elsewhere/web: spec.parentRefs[0] names Gateway default/public, which takes no routes of namespace elsewhere: say so in allowedRoutes of its listener",
+      );
+  });
+
+  test("HTTPRouteDisallowedKind, and GatewayInvalidRouteKind", () => {
+    const kinds = (names: string) =>
+      gateway(HTTP.replace(" }", `, allowedRoutes: { kinds: [${names}] } }`)) +
+      at("name: public", all("v1"));
+    const warning =
+      "HTTPRoute default/web: spec.parentRefs[0] names Gateway default/public, whose listener takes no HTTPRoute there";
+    expectRefused(kinds("{ kind: GRPCRoute }"), warning);
+    expectRefused(kinds("{ kind: InvalidRoute }"), warning);
+    expectRefused(kinds("{ group: example.org, kind: HTTPRoute }"), warning);
+    expectAnswers(kinds("{ kind: InvalidRoute }, { kind: HTTPRoute }"), [[ASKED, "200 v1"]]);
+  });
+});
+
+describe("listeners share a port, or a route", () => {
+  test("HTTPRouteListenerHostnameMatching", () => {
+    const hosts = ["bar.com", "foo.bar.com", "*.bar.com", "*.foo.com"];
+    const listeners = hosts.map(
+      (host, i) => `{ name: l${i + 1}, port: 80, protocol: HTTP, hostname: "${host}" }`,
+    );
+    const both = "name: public, sectionName: l3 }, { name: public, sectionName: l4";
+    expectAnswers(
+      gateway(`[${listeners.join()}]`) +
+        at("name: public, sectionName: l1", all("v1"), "name: one") +
+        at("name: public, sectionName: l2", all("v2"), "name: two") +
+        at(both, all("v3"), "name: three"),
+      [
+        ["GET /; host: bar.com", "200 v1"],
+        ["GET /; host: foo.bar.com", "200 v2"],
+        ["GET /; host: baz.bar.com", "200 v3"],
+        ["GET /; host: multiple.prefixes.bar.com", "200 v3"],
+        ["GET /; host: multiple.prefixes.foo.com", "200 v3"],
+        ["GET /; host: foo.com", "404"],
+        ["GET /; host: no.matching.host", "404"],
+      ],
+    );
+  });
+
+  test("HTTPRouteListenerPortMatching", () => {
+    const listener = (name: string, port: number, host = "") =>
+      `{ name: ${name}, port: ${port}, protocol: HTTP${host && `, hostname: ${host}`} }`;
+    const yaml =
+      gateway(
+        `[${listener("l1", 80)}, ${listener("l2", 8080, "foo.com")}, ${listener("l3", 8080, "bar.com")}, ${listener("l4", 8090, "foo.com")}]`,
+      ) +
+      at("name: public, port: 80", all("v1"), "name: one") +
+      at("name: public, port: 8080", all("v2"), "name: two") +
+      at("name: public, port: 8090, sectionName: l4", all("v3"), "name: three");
+    const asked: Readonly<Record<number, Rows>> = {
+      80: [["GET /; host: foo.com", "200 v1"]],
+      8080: [
+        ["GET /; host: foo.com:8080", "200 v2"],
+        ["GET /; host: bar.com:8080", "200 v2"],
+      ],
+      8090: [
+        ["GET /; host: foo.com:8090", "200 v3"],
+        ["GET /; host: bar.com:8090", "404"],
+      ],
+    };
+    for (const [port, rows] of Object.entries(asked)) expectAnswers(yaml, rows, Number(port));
+  });
+
+  test("HTTPRouteMultipleRoutesAttachmentSameHostnameIntersection: the more exact host first, though the route is newer", () => {
+    const named = (host: string, rules: string, name: string) =>
+      route(`{ ${TO_GATEWAY}, hostnames: ["${host}"], rules: [${rules}] }`, `name: ${name}`);
+    const older = (host: string) =>
+      named(host, `{ matches: [{ ${path("/a", "Exact")} }], ${to("v1")} }`, "a");
+    const newer = (host: string) => named(host, `{ ${to("v2")} }`, "b");
+    for (const [listener, wide, exact] of [
+      ["abc.example.com", "*.example.com", "abc.example.com"],
+      ["*.example.com", "*.com", "*.example.com"],
+    ] as const)
+      expectAnswers(
+        gateway(HTTP.replace(" }", `, hostname: "${listener}" }`)) + older(wide) + newer(exact),
+        [["GET /a; host: abc.example.com", "200 v2"]],
+      );
+  });
+});
+
+test("`addresses` name the service whose Workloads serve a Gateway", () => {
+  const other = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: front, namespace: istio-system }
+spec:
+  hosts: [edge]
+  serviceAccount: edge
+  process: { agent: true }
+  services: [{ name: front, ports: [{ port: 80, protocol: HTTP }] }]
+---
+`;
+  const answer = (value: string, workload = other): string => {
+    const named = `, addresses: [{ type: Hostname, value: ${value} }]`;
+    const yaml = workload + gateway(HTTP, named) + at("name: public", all("v1"));
+    return expectAnswers(yaml, []).answer(ASKED, 80);
+  };
+  expect(answer("front.istio-system.svc.cluster.local")).toBe("200 v1");
+  expect(answer("front.istio-system")).toBe("200 v1");
+  for (const wrong of ["front", "back.istio-system"]) expect(answer(wrong)).toBe("nobody listens");
+  expect(answer("front.istio-system", "")).toBe("nobody listens");
+});
+
+describe("HTTPS listeners", () => {
+  const SECURE = "protocol: HTTPS, tls: { certificateRefs: [{ name: shop }] }";
+  const listener = (name: string, host = "") =>
+    `{ name: ${name}, port: 443, ${SECURE}${host && `, hostname: "${host}"`} }`;
+
+  test("HTTPRouteHTTPSListenerDetectMisdirectedRequests: a connection is for the hosts of its listener", () => {
+    const world = expectAnswers(
+      gateway(
+        `[${listener("https")}, ${listener("second", "second-example.org")}, ${listener("wild", "*.wildcard.org")}, ${listener("fourth", "fourth-example.wildcard.org")}]`,
+      ) +
+        route(`{ ${TO_GATEWAY}, hostnames: [example.org], ${all("v1")} }`, "name: one") +
+        at("name: public, sectionName: second", all("v2"), "name: two") +
+        at("name: public, sectionName: wild", all("v3"), "name: three") +
+        at("name: public, sectionName: fourth", all("v1"), "name: four"),
+      [],
+    );
+    const rows = [
+      ["example.org", "example.org", "200 v1"],
+      ["example.org", "second-example.org", "421"],
+      ["example.org", "unknown-example.org", "404"],
+      ["second-example.org", "second-example.org", "200 v2"],
+      ["second-example.org", "example.org", "421"],
+      ["second-example.org", "unknown-example.org", "421"],
+      ["third-example.wildcard.org", "third-example.wildcard.org", "200 v3"],
+      ["third-example.wildcard.org", "fifth-example.wildcard.org", "200 v3"],
+      ["third-example.wildcard.org", "fourth-example.wildcard.org", "421"],
+      ["third-example.wildcard.org", "second-example.org", "421"],
+      ["third-example.wildcard.org", "unknown-example.org", "421"],
+      ["fourth-example.wildcard.org", "fourth-example.wildcard.org", "200 v1"],
+      ["fourth-example.wildcard.org", "fifth-example.wildcard.org", "421"],
+      ["unknown-example.org", "example.org", "200 v1"],
+      ["unknown-example.org", "unknown-example.org", "404"],
+    ] as const;
+    const got = rows.map(([serverName, host]) => [
+      serverName,
+      host,
+      world.answer(`GET /; host: ${host}`, 443, serverName),
+    ]);
+    expect(got).toEqual(rows.map((row) => [...row]));
+  });
+
+  test("GatewayHTTPSAndTLSPassthroughSamePort, and of two for the same names neither is served, which is told", () => {
+    const passed = (host: string) =>
+      `{ name: passed, port: 443, protocol: TLS, tls: { mode: Passthrough }, hostname: "${host}" }`;
+    const yaml = (host: string) =>
+      gateway(`[${listener("https", "*.example.com")}, ${passed(host)}]`) +
+      at("name: public, sectionName: https", all("v1"));
+    const both = expectAnswers(yaml("abc.example.com"), []);
+    expect(both.answer("GET /; host: other.example.com", 443, "other.example.com")).toBe("200 v1");
+    expect(both.answer("GET /; host: abc.example.com", 443, "abc.example.com")).toBe("refused");
+    expect(warningsOf(both)).toEqual([]);
+    const same = expectAnswers(yaml("*.example.com"), []);
+    expect(same.answer("GET /; host: a.example.com", 443, "a.example.com")).toBe("nobody listens");
+    const mean = "clients of port 443 could mean either";
+    expect(warningsOf(same)).toEqual([
+      "HTTPRoute default/web: spec.parentRefs[0].name means Gateway default/public, none of whose listeners is served",
+      `Gateway default/public: spec.listeners[0] is not served, nor is listener passed: ${mean}`,
+      `Gateway default/public: spec.listeners[1] is not served, nor is listener https: ${mean}`,
+    ]);
+  });
+
+  test("a TCP listener shares its port with no other, and the Gateway's other ports stay", () => {
+    const tcp = "{ name: tcp, port: 80, protocol: TCP }";
+    const web = "{ name: web, port: 80, protocol: HTTP }, { name: more, port: 81, protocol: HTTP }";
+    const world = expectAnswers(gateway(`[${web}, ${tcp}]`) + at("name: public", all("v1")), []);
+    expect(world.answer(ASKED, 80)).toBe("nobody listens");
+    expect(world.answer(ASKED, 81)).toBe("200 v1");
+    const udp = gateway(`[${web}, ${tcp.replace("TCP", "UDP")}]`) + at("name: public", all("v1"));
+    expect(expectAnswers(udp, []).answer(ASKED, 80)).toBe("200 v1");
+  });
+
+  test("GatewaySecretMissingReferenceGrant, -InvalidReferenceGrant, -ReferenceGrantAllInNamespace and -Specific", () => {
+    const yaml =
+      gateway(`[${listener("https").replace("name: shop", "name: shop, namespace: certs")}]`) +
+      at("name: public", all("v1"));
+    const grant = (to: string, from = "kind: Gateway, namespace: default") => `
+apiVersion: gateway.networking.k8s.io/v1beta1
+kind: ReferenceGrant
+metadata: { name: allow, namespace: certs }
+spec:
+  from: [{ group: gateway.networking.k8s.io, ${from} }]
+  to: [{ group: "", ${to} }]
+---
+`;
+    const answer = (more: string) => expectAnswers(yaml + more, []).answer(ASKED, 443, "a");
+    expect(answer("")).toBe("nobody listens");
+    expect(answer(grant("kind: Secret, name: another"))).toBe("nobody listens");
+    expect(answer(grant("kind: Secret", "kind: HTTPRoute, namespace: default"))).toBe(
+      "nobody listens",
+    );
+    expect(answer(grant("kind: Secret"))).toBe("200 v1");
+    expect(answer(grant("kind: Secret, name: shop"))).toBe("200 v1");
+  });
+
+  test("GatewayInvalidTLSConfiguration: only Secrets have certificates", () => {
+    const errors = (ref: string) =>
+      readResources(
+        gateway(`[${listener("https").replace("{ name: shop }", ref)}]`),
+        "the test",
+      ).problems.map(({ path: place }) => place);
+    const place = "spec.listeners[0].tls.certificateRefs[0]";
+    expect(errors("{ name: shop }")).toEqual([]);
+    expect(errors("{ group: wrong.group.company.io, kind: Secret, name: shop }")).toEqual([
+      `${place}.group`,
+    ]);
+    expect(errors('{ group: "", kind: WrongKind, name: shop }')).toEqual([`${place}.kind`]);
+  });
+});

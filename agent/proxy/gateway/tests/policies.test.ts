@@ -1,0 +1,157 @@
+// Policies for Gateways of the Gateway API: for the clients of their listeners, and for no others of the port.
+import { expect, test } from "bun:test";
+import { gateway, route, to } from "../../../../test/support/gateway/gateway-api-yaml.ts";
+import { EdgeWorld } from "../../../../test/support/gateway/gateway-mesh.ts";
+import type { ResourceDocument } from "../../../api/session/session.ts";
+import { answerQuestion } from "../../../policy/explain/query.ts";
+import { snapshotDirectory } from "../../../policy/explain/snapshot-directory.ts";
+
+const GROUP = "group: gateway.networking.k8s.io";
+const listener = (name: string, host = ""): string =>
+  `{ name: ${name}, port: 80, protocol: HTTP${host && `, hostname: "${host}"`} }`;
+const attached = (name: string): string =>
+  route(`{ parentRefs: [{ name: ${name} }], rules: [{ ${to("web")} }] }`, `name: ${name}`);
+/** Three Gateways share port 80 of one host. */
+const GATEWAYS = [
+  gateway(`[${listener("shop", "shop.example.com")}, { name: other, port: 81, protocol: HTTP }]`),
+  gateway(`[${listener("below", "*.example.com")}]`, "", "name: below"),
+  gateway(`[${listener("rest")}]`, "", "name: rest"),
+  ...["public", "below", "rest"].map(attached),
+].join("");
+
+const policy = (targets: string, rest: string, namespace = "default"): string => `
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: guard, namespace: ${namespace} }
+spec: { ${targets}${rest} }
+---
+`;
+const DENY = "action: DENY, rules: [{}]";
+const target = (kind: string, name: string): string =>
+  `targetRefs: [{ kind: ${kind}, ${GROUP}, name: ${name} }], `;
+
+const HOSTS = ["shop.example.com", "SHOP.example.com:80", "a.example.com", "example.org"];
+function answers(yaml: string): string[] {
+  const world = new EdgeWorld(GATEWAYS + yaml);
+  const asked = HOSTS.map((host) => world.answer(`GET /; host: ${host}`, 80));
+  return [...asked, world.answer("GET /; host: example.org", 81)];
+}
+const [OK, NO] = ["200 web", "403"];
+
+test("a policy for a Gateway holds for those who ask for hosts of its listeners", () => {
+  expect(answers("")).toEqual([OK, OK, OK, OK, OK]);
+  expect(answers(policy(target("Gateway", "public"), DENY))).toEqual([NO, NO, OK, OK, NO]);
+  expect(answers(policy(target("Gateway", "below"), DENY))).toEqual([OK, OK, NO, OK, OK]);
+  expect(answers(policy(target("Gateway", "rest"), DENY))).toEqual([OK, OK, OK, NO, OK]);
+  const allow = "rules: [{ to: [{ operation: { methods: [POST] } }] }]";
+  expect(answers(policy(target("Gateway", "below"), allow))).toEqual([OK, OK, NO, OK, OK]);
+});
+
+test("a policy for a Gateway of another namespace holds for nobody", () => {
+  const other = policy(target("Gateway", "public"), DENY, "istio-system");
+  expect(answers(other)).toEqual([OK, OK, OK, OK, OK]);
+});
+
+test("what an agent does not know of a policy leaves its Gateway guarded, in whatever namespace that is served", () => {
+  const world = new EdgeWorld(GATEWAYS + policy(target("Gateway", "public"), DENY));
+  const answersFor = (kind: string, spec: object): string[] => {
+    const guard = (one: ResourceDocument): ResourceDocument =>
+      one.metadata.name === "guard" ? { ...one, kind, spec } : one;
+    world.use(world.resources.map(guard));
+    return HOSTS.map((host) => world.answer(`GET /; host: ${host}`, 80));
+  };
+  const group = "gateway.networking.k8s.io";
+  const targetRefs = [{ kind: "Gateway", group, name: "public", sectionName: "shop" }];
+  const deny = { action: "DENY", rules: [{}], targetRefs };
+  expect(answersFor("AuthorizationPolicy", deny)).toEqual([NO, NO, OK, OK]);
+  expect(answersFor("AuthorizationPolicy", { rules: [{}], targetRefs })).toEqual([NO, NO, OK, OK]);
+  const jwtRules = [{ issuer: "a", mood: "good" }];
+  expect(answersFor("RequestAuthentication", { jwtRules, targetRefs })).toEqual([NO, NO, OK, OK]);
+});
+
+/** Of RFC 7517, A.1. */
+const KEY = `{"kty":"EC","crv":"P-256","x":"MKBCTNIcKUSDii11ySs3526iDZ8AiTo7Tu6KPAqv7D4","y":"4Etl6SRW2YiLUrN5vfvVHuhp7x8PxltmWWlbbM4IFyM"}`;
+const NONE = [false, false, false, false];
+
+test("a RequestAuthentication for a Gateway judges the tokens of its clients alone", () => {
+  const refused = (targets: string): boolean[] => {
+    const rules = `jwtRules: [{ issuer: a, jwks: '{"keys": [${KEY}]}' }]`;
+    const yaml = policy(targets, rules).replace("AuthorizationPolicy", "RequestAuthentication");
+    const world = new EdgeWorld(GATEWAYS + yaml);
+    return HOSTS.map((host) => {
+      const answer = world.answer(`GET /; host: ${host}; authorization: Bearer none`, 80);
+      if (answer !== "200 web") expect(answer).toBe("401");
+      return answer === "401";
+    });
+  };
+  expect(refused("")).toEqual([true, true, true, true]); // by the app, which is in its namespace
+  expect(refused("targetRefs: [{ kind: Service, name: web }], ")).toEqual([true, true, true, true]);
+  expect(refused("targetRefs: [{ kind: Service, name: api }], ")).toEqual(NONE);
+  expect(refused(target("Gateway", "public"))).toEqual([true, true, false, false]);
+  expect(refused(target("Gateway", "below"))).toEqual([false, false, true, false]);
+  expect(refused(target("Gateway", "rest"))).toEqual([false, false, false, true]);
+});
+
+test("a policy for a GatewayClass holds for all its Gateways, in the root namespace alone", () => {
+  const all = target("GatewayClass", "istio");
+  expect(answers(policy(all, DENY, "istio-system"))).toEqual([NO, NO, NO, NO, NO]);
+  expect(answers(policy(all, DENY))).toEqual([OK, OK, OK, OK, OK]);
+  const another = policy(target("GatewayClass", "nginx"), DENY, "istio-system");
+  expect(answers(another)).toEqual([OK, OK, OK, OK, OK]);
+});
+
+test("a policy for a Gateway holds for TLS that passes on unread, by the name that clients ask for", () => {
+  const passed = (name: string, host: string): string =>
+    `${gateway(`[{ name: tls, port: 443, protocol: TLS, tls: { mode: Passthrough }, hostname: ${host} }]`, "", `name: ${name}`)}
+apiVersion: gateway.networking.k8s.io/v1
+kind: TLSRoute
+metadata: { name: ${name} }
+spec: { parentRefs: [{ name: ${name} }], rules: [{ ${to("web")} }] }
+---
+`;
+  const routes = passed("one", "a.example.com") + passed("two", "b.example.com");
+  const passes = (yaml: string): boolean[] => {
+    const world = new EdgeWorld(routes + yaml);
+    return ["a.example.com", "b.example.com"].map(
+      (name) => world.ask("GET /", 443, name) !== "refused",
+    );
+  };
+  expect(passes("")).toEqual([true, true]);
+  expect(passes(policy(target("Gateway", "one"), DENY))).toEqual([false, true]);
+});
+
+test("an explanation names the policy for the hosts that it holds for", () => {
+  const world = new EdgeWorld(GATEWAYS + policy(target("Gateway", "below"), DENY));
+  const snapshot = world.mesh.client.plane.view?.snapshot;
+  if (snapshot === undefined) throw new Error("nothing to explain");
+  const verdictOf = (host: string) => {
+    const question = { from: "plaintext", to: "edge", port: 80, path: "/", host };
+    const explained = answerQuestion(snapshotDirectory(snapshot), question);
+    return explained.ok ? explained.value.results[0]?.explanation.verdict : explained.error;
+  };
+  expect(HOSTS.map(verdictOf)).toEqual(["allowed", "allowed", "denied", "allowed"]);
+});
+
+test("a policy judges requests by the server name of the TLS that the gateway ended", () => {
+  const server = (port: number, protocol: string, tls = ""): string =>
+    `{ port: { number: ${port}, name: p${port}, protocol: ${protocol} }, hosts: ['*'], ${tls} }`;
+  const byName =
+    "action: DENY, rules: [{ when: [{ key: connection.sni, values: ['*.example.com'] }] }]";
+  const world = new EdgeWorld(`
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: { name: public }
+spec: { servers: [${server(80, "HTTP")}, ${server(443, "HTTPS", "tls: { mode: SIMPLE, credentialName: a }")}] }
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: { name: web }
+spec: { hosts: ['*'], gateways: [public], http: [{ route: [{ destination: { host: web } }] }] }
+---${policy("", byName, "istio-system")}`);
+  const asked = [
+    world.answer("GET /; host: a.example.com", 443, "a.example.com"),
+    world.answer("GET /; host: a.example.com", 443, "a.example.org"),
+    world.answer("GET /; host: a.example.com", 80),
+  ];
+  expect(asked).toEqual([NO, OK, OK]);
+});

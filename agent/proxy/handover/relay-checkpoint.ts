@@ -1,0 +1,104 @@
+// Gives the service manager a copy of each relay that has lasted a second, so that the next process can continue it if this one is killed.
+// A record is written once: the kernel counts the bytes that move afterwards (catchUp() in agent/base/net/relay-state.ts).
+import type { MovedRelay } from "../../base/net/relay-state.ts";
+import type { Deadline } from "../../base/timer-wheel.ts";
+import type { MovableConnection } from "../connection/open-connections.ts";
+import type { ThreadContext } from "../connection/thread-context.ts";
+
+/** Stores copies of the relays' sockets. Returns the call that discards them, or undefined if they were not stored. */
+export type KeepRelays = (relays: readonly MovedRelay[]) => (() => void) | undefined;
+
+const SWEEP_MS = 1_000;
+/** A restored relay is old enough already. */
+const SWEEP_SOON_MS = 100;
+const AGE_MIN_MS = 1_000;
+/** One message passes 253 descriptors, and a relay has two at most. */
+export const PARCEL_RELAYS_MAX = 126;
+
+interface Parcel {
+  readonly members: Map<MovableConnection, MovedRelay>;
+  readonly size: number;
+  discard(): void;
+}
+
+export class RelayKeeper {
+  readonly #context: ThreadContext;
+  readonly #keep: KeepRelays;
+  readonly #sweep: Deadline;
+  readonly #parcels = new Set<Parcel>();
+  /** Undefined for a relay that cannot be kept. */
+  readonly #known = new Map<MovableConnection, Parcel | undefined>();
+  #isStopped = false;
+
+  constructor(context: ThreadContext, keep: KeepRelays) {
+    this.#context = context;
+    this.#keep = keep;
+    this.#sweep = context.deadline(() => this.#run());
+  }
+
+  opened(isRestored: boolean): void {
+    const dueMs = this.#context.recentMs + (isRestored ? SWEEP_SOON_MS : SWEEP_MS);
+    if (dueMs < this.#sweep.atMs && !this.#isStopped) this.#sweep.set(dueMs);
+  }
+
+  ended(relay: MovableConnection): void {
+    const parcel = this.#known.get(relay);
+    this.#known.delete(relay);
+    if (parcel === undefined) return;
+    parcel.members.delete(relay);
+    if (parcel.members.size === 0) this.#discard(parcel);
+    else this.opened(false);
+  }
+
+  /** This process is about to end. Parcels are still discarded with their last relay. */
+  stop(): void {
+    this.#isStopped = true;
+    this.#sweep.cancel();
+  }
+
+  #run(): void {
+    const fresh = this.#findFresh();
+    // A parcel holds the sockets of its ended relays too, and the manager takes a limited number of parcels.
+    const isStale = ({ members, size }: Parcel): boolean =>
+      members.size <= 0.75 * size || (fresh.length > 0 && size < PARCEL_RELAYS_MAX / 2);
+    const stale = [...this.#parcels].filter(isStale);
+    const all = [...fresh, ...stale.flatMap(({ members }) => [...members])];
+    for (let at = 0; at < all.length; at += PARCEL_RELAYS_MAX)
+      if (!this.#store(new Map(all.slice(at, at + PARCEL_RELAYS_MAX)))) break;
+    for (const parcel of stale) if (parcel.members.size === 0) this.#discard(parcel);
+  }
+
+  #findFresh(): (readonly [MovableConnection, MovedRelay])[] {
+    const fresh: (readonly [MovableConnection, MovedRelay])[] = [];
+    for (const { movable: relay } of this.#context.open.all()) {
+      if (relay === undefined || this.#known.has(relay)) continue;
+      const record = relay.ageMs < AGE_MIN_MS ? "later" : relay.describeKept();
+      if (record === "later") this.opened(false);
+      else if (record === "never") this.#known.set(relay, undefined);
+      else fresh.push([relay, record]);
+    }
+    return fresh;
+  }
+
+  #store(members: Parcel["members"]): boolean {
+    const discard = this.#keep([...members.values()]);
+    if (discard === undefined) {
+      this.opened(false);
+      return false;
+    }
+    const parcel = { members, size: members.size, discard };
+    this.#parcels.add(parcel);
+    for (const relay of members.keys()) {
+      const before = this.#known.get(relay);
+      if (before === undefined) relay.markKept();
+      else before.members.delete(relay);
+      this.#known.set(relay, parcel);
+    }
+    return true;
+  }
+
+  #discard(parcel: Parcel): void {
+    this.#parcels.delete(parcel);
+    parcel.discard();
+  }
+}

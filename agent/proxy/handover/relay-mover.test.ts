@@ -1,0 +1,434 @@
+// Relays that move between processes, case by case. test/simulation/resumption.test.ts mixes the cases at random.
+import { describe, expect, test } from "bun:test";
+import { TextEnd } from "../../../test/support/base/text-stream.ts";
+import {
+  CLIENT_ID,
+  endpoint,
+  SERVER_ID,
+  SERVER_NAME,
+  serverWith,
+  snapshot,
+} from "../../../test/support/mesh/mesh-fixture.ts";
+import type { MovingHost } from "../../../test/support/mesh/moving-host.ts";
+import { type Kind, MovingMesh, type Pair } from "../../../test/support/mesh/moving-mesh.ts";
+import { concat } from "../../base/bytes.ts";
+import type { MovedLink } from "../../base/net/relay-state.ts";
+import {
+  CONTROL,
+  type Resume,
+  writeControl,
+  writeResume,
+} from "../../protocol/mesh/tcp/control-frame.ts";
+import { viewOf } from "../http/request/head-view.ts";
+
+const RESET = { is: "failed", code: "ECONNRESET" } as const;
+const KEPT_AFTER_MS = 3_500;
+const KINDS: readonly Kind[] = ["mesh", "websocket", "outsider", "stranger"];
+const meshFor = (kind: Kind): MovingMesh =>
+  new MovingMesh({ protocol: kind === "websocket" ? "http" : "tcp", accessLog: "on" });
+
+function expectAlive(mesh: MovingMesh, { client, app }: Pair): void {
+  client.send("ping");
+  app.send("pong");
+  mesh.pass(100);
+  expect([app.take(), client.take(), client.closed, app.closed]).toEqual([
+    "ping",
+    "pong",
+    undefined,
+    undefined,
+  ]);
+}
+const closedOf = ({ client, app }: Pair) => [client.closed, app.closed];
+const openIn = (host: MovingHost, process: number): number =>
+  (host.processes[process]?.threads ?? []).reduce(
+    (sum, { plane }) => sum + plane.openConnections,
+    0,
+  );
+const recordsOf = ({ threads }: MovingHost) => threads.flatMap((thread) => thread.records());
+const DENY_ALL = { authorization: { deny: [], allow: [{ policy: "default/none", rules: [] }] } };
+
+const ACTS = {
+  upgraded: (host: MovingHost) => host.upgrade(),
+  restarted: (host: MovingHost) => host.restart(300),
+  killed: (host: MovingHost) => host.kill(300),
+};
+
+for (const [act, replace] of Object.entries(ACTS))
+  test.each([...KINDS])(
+    `a connection of kind %s goes on when one agent or both are ${act}`,
+    (kind) => {
+      const mesh = meshFor(kind);
+      const pair = mesh.connect(kind);
+      for (const hosts of [[mesh.caller], [mesh.called], mesh.hosts]) {
+        expectAlive(mesh, pair);
+        mesh.pass(KEPT_AFTER_MS);
+        for (const host of hosts) replace(host);
+        mesh.pass(4_000);
+      }
+      expectAlive(mesh, pair);
+      pair.client.end();
+      pair.app.end();
+      mesh.pass(2_000);
+      expect([...closedOf(pair), mesh.leftovers]).toEqual([{ is: "ended" }, { is: "ended" }, 0]);
+    },
+  );
+
+test("a connection has one access record and is counted once, however often it moves", () => {
+  const mesh = meshFor("mesh");
+  const pair = mesh.connect("mesh");
+  for (let round = 0; round < 3; round++) {
+    expectAlive(mesh, pair);
+    for (const host of mesh.hosts) host.upgrade();
+    mesh.pass(5_000);
+  }
+  pair.client.end();
+  pair.app.end();
+  mesh.pass(100);
+  for (const { threads } of mesh.hosts) {
+    const records = threads.flatMap((thread) => thread.records());
+    expect(records).toMatchObject([{ bytes_received: 12, bytes_sent: 12, response_flags: "-" }]);
+    expect(records[0]?.["duration"]).toBeGreaterThan(14_900);
+    const sum = (name: string) =>
+      threads.reduce((all, one) => all + one.count(`istio_tcp_${name}_total`), 0);
+    expect(["connections_opened", "connections_closed", "sent_bytes"].map(sum)).toEqual([1, 1, 12]);
+  }
+});
+
+test("a reader that has stopped does not keep its connection from moving, and no move lets more bytes pile up", () => {
+  const mesh = new MovingMesh({ network: { windowBytes: 8_192 } });
+  const { client, app } = mesh.connect("mesh");
+  client.stream?.pause();
+  app.send("x".repeat(300_000));
+  mesh.pass(3_000);
+  const unsent = app.unsentBytes;
+  expect(unsent).toBeGreaterThan(200_000);
+  for (const host of [mesh.called, mesh.caller, mesh.called, mesh.caller]) {
+    host.restart(100);
+    mesh.pass(3_000);
+  }
+  expect([app.unsentBytes, client.closed]).toEqual([unsent, undefined]);
+  client.stream?.resume();
+  mesh.pass(2_000);
+  expect(client.bytesReceived).toBe(300_000);
+});
+
+test("a client that ends its direction before the 101 still gets the tunnel's bytes", () => {
+  const mesh = meshFor("websocket");
+  const { client, app } = mesh.connect("websocket", (early) => early.end());
+  mesh.pass(KEPT_AFTER_MS);
+  for (const host of mesh.hosts) host.upgrade();
+  mesh.pass(1_000);
+  app.send("last words");
+  app.end();
+  mesh.pass(100);
+  expect([app.closed, client.text, client.closed]).toEqual([
+    { is: "ended" },
+    "last words",
+    { is: "ended" },
+  ]);
+});
+
+describe("policy", () => {
+  test.each(["mesh", "websocket", "outsider"] as const)(
+    "that changed in the gap ends a connection of kind %s before a byte moves",
+    (kind) => {
+      const mesh = meshFor(kind);
+      const pair = mesh.connect(kind);
+      mesh.called.restart(500);
+      mesh.pass(200);
+      pair.client.send("drop table");
+      mesh.called.swap(mesh.calledWith(DENY_ALL));
+      mesh.pass(1_000);
+      expect([...closedOf(pair), pair.app.text, mesh.called.lost]).toEqual([
+        RESET,
+        RESET,
+        "",
+        ["denied"],
+      ]);
+    },
+  );
+
+  test.each(["mesh", "websocket"] as const)(
+    "that changes later ends a resumed connection of kind %s",
+    (kind) => {
+      const mesh = meshFor(kind);
+      const pair = mesh.connect(kind);
+      mesh.called.upgrade();
+      mesh.pass(KEPT_AFTER_MS);
+      mesh.called.swap(mesh.calledWith(DENY_ALL));
+      mesh.pass(50);
+      expect(closedOf(pair)).toEqual([RESET, RESET]);
+    },
+  );
+
+  test("a port that passed to another identity does not get the connection", () => {
+    const mesh = meshFor("outsider");
+    const pair = mesh.connect("outsider");
+    mesh.called.snapshot = mesh.calledWith({ identity: `${SERVER_ID}-2` });
+    mesh.called.upgrade();
+    mesh.pass(500);
+    expect(closedOf(pair)).toEqual([RESET, RESET]);
+  });
+});
+
+describe("a hostile member", () => {
+  /** The caller's agent is away for 5 s. Returns what the member learns by asking with that identity. */
+  function ask(as: string, change: (link: MovedLink) => Partial<Resume>) {
+    const mesh = meshFor("mesh");
+    const pair = mesh.connect("mesh");
+    expectAlive(mesh, pair);
+    mesh.pass(KEPT_AFTER_MS);
+    const link = [...mesh.caller.store].flat()[0]?.up.end as MovedLink;
+    mesh.caller.restart(5_000);
+    mesh.pass(200);
+    const hostile = new TextEnd();
+    const to = { address: "10.0.0.2", port: 15008, serverName: SERVER_NAME, peers: [SERVER_ID] };
+    hostile.attach(
+      mesh.fabric
+        .host("10.0.0.9")
+        .dial({ is: "mesh", ...to, as, alpn: "ironmesh/3+resume" }, hostile),
+    );
+    hostile.send(writeControl(CONTROL.resume, writeResume({ ...link, ...change(link) })));
+    mesh.pass(9_000);
+    return { mesh, pair, answer: hostile.text.charCodeAt(2) };
+  }
+
+  test("learns nothing and disturbs nothing with a stolen id and its own identity, or with the identity and a wrong id", () => {
+    for (const { mesh, pair, answer } of [
+      ask(`${CLIENT_ID}-2`, () => ({})),
+      ask(CLIENT_ID, () => ({ id: "0".repeat(32) })),
+    ]) {
+      expect(answer).toBe(CONTROL.unknown);
+      expectAlive(mesh, pair);
+    }
+  });
+
+  test.each([{ sent: 3 }, { sent: 5 }, { received: 0 }, { received: 2 ** 63 }])(
+    "that owns the link and lies about an offset gets a reset: %j",
+    (lie) => {
+      const { pair, answer, mesh } = ask(CLIENT_ID, () => lie);
+      expect([answer, pair.app.closed, mesh.called.lost]).toEqual([
+        CONTROL.abort,
+        RESET,
+        ["bytes_lost"],
+      ]);
+      expect(recordsOf(mesh.called)).toMatchObject([
+        { bytes_received: 4, bytes_sent: 4, downstream_peer_identity: CLIENT_ID },
+      ]);
+    },
+  );
+
+  /** It opens ten links and pauses each. Returns how many connections the app has. */
+  function pauseTen(mesh: MovingMesh): () => number {
+    const apps: TextEnd[] = [];
+    mesh.fabric.host("10.0.0.2").listen(8080, (stream) => apps.push(new TextEnd().attach(stream)));
+    const to = { address: "10.0.0.2", port: 15008, serverName: SERVER_NAME, peers: [SERVER_ID] };
+    for (let at = 0; at < 10; at++) {
+      const end = new TextEnd();
+      end.attach(
+        mesh.fabric
+          .host("10.0.0.9")
+          .dial({ is: "mesh", ...to, as: CLIENT_ID, alpn: "ironmesh/3+opaque" }, end),
+      );
+      mesh.pass(50);
+      end.send(
+        concat([
+          writeControl(CONTROL.id, new Uint8Array(16).fill(at)),
+          writeControl(CONTROL.pause),
+        ]),
+      );
+    }
+    mesh.pass(100);
+    return () => apps.filter(({ closed }) => closed === undefined).length;
+  }
+
+  test("cannot exceed the agent's connection limit by pausing its links", () => {
+    const mesh = new MovingMesh({ config: { connectionsMax: 3 } });
+    expect(pauseTen(mesh)()).toBeLessThan(5); // the limit and its reserve
+    mesh.pass(20_000);
+    expect(mesh.called.threads[0]?.slots.read(0)).toBe(0);
+  });
+
+  test("cannot exceed an app's maxConnections by pausing its links", () => {
+    const mesh = meshFor("mesh");
+    const { slots } = endpoint(0);
+    const limited = { connections: 10, pending: 11, requests: 12, retries: 13 };
+    const pool = { limits: { maxConnections: 2 }, slots: limited, endpoint: slots };
+    mesh.called.swap(snapshot("10.0.0.2", serverWith({ protocol: "tcp", pool })));
+    expect(pauseTen(mesh)()).toBe(2);
+    mesh.pass(20_000);
+    expect(mesh.called.threads[0]?.slots.read(limited.connections)).toBe(0);
+  });
+
+  test("that pauses its links and never comes back holds a bounded number of them, for a bounded time", () => {
+    const mesh = meshFor("mesh");
+    mesh.called.parkedMax = 4;
+    mesh.called.upgrade();
+    const open = pauseTen(mesh);
+    expect(open()).toBe(4);
+    mesh.pass(20_000);
+    expect(open()).toBe(0);
+    expect(recordsOf(mesh.called)).toHaveLength(10);
+  });
+
+  test("that sends data behind its pause is reset", () => {
+    const mesh = new MovingMesh({ network: { windowBytes: 1_000 } });
+    const app = new TextEnd();
+    mesh.fabric.host("10.0.0.2").listen(8080, (stream) => app.attach(stream));
+    const to = { address: "10.0.0.2", port: 15008, serverName: SERVER_NAME, peers: [SERVER_ID] };
+    const hostile = new TextEnd();
+    const target = { is: "mesh", ...to, as: CLIENT_ID, alpn: "ironmesh/3+opaque" } as const;
+    hostile.attach(mesh.fabric.host("10.0.0.9").dial(target, hostile));
+    mesh.pass(50);
+    hostile.stream?.pause(); // the agent's own pause cannot leave, so the link stays attached
+    app.send("x".repeat(20_000));
+    mesh.pass(50);
+    hostile.send(
+      concat([writeControl(CONTROL.id, new Uint8Array(16)), writeControl(CONTROL.pause)]),
+    );
+    mesh.pass(50);
+    hostile.send(Uint8Array.of(0, 0, 1, 120));
+    mesh.pass(50);
+    expect([app.text, app.closed]).toEqual(["", RESET]);
+  });
+});
+
+describe("what is lost is reset", () => {
+  test("bytes that a killed agent had read", () => {
+    for (const kind of ["mesh", "outsider"] as const) {
+      const mesh = new MovingMesh({ network: { windowBytes: 1_000 } });
+      const pair = mesh.connect(kind);
+      mesh.pass(KEPT_AFTER_MS);
+      pair.app.stream?.pause();
+      pair.client.send("x".repeat(20_000));
+      mesh.pass(2_000);
+      mesh.called.kill(100);
+      mesh.pass(1_000);
+      expect([...closedOf(pair), mesh.called.lost]).toEqual([RESET, RESET, ["bytes_lost"]]);
+    }
+  });
+
+  test.each([...KINDS])(
+    "a connection of kind %s whose agent is killed before it was kept",
+    (kind) => {
+      const mesh = meshFor(kind);
+      const pair = mesh.connect(kind);
+      for (const host of mesh.hosts) host.kill(100);
+      mesh.pass(1_000);
+      expect(closedOf(pair)).toEqual([RESET, RESET]);
+    },
+  );
+
+  test("at once: a program's reset, a killed agent whose sockets nobody keeps, and a host that fell silent", () => {
+    const cases: readonly (readonly [boolean, (mesh: MovingMesh, pair: Pair) => void])[] = [
+      [true, (_, { client }) => client.stream?.reset()],
+      [false, ({ caller }) => caller.kill(300)],
+      [
+        true,
+        ({ fabric }, { app }) => {
+          fabric.faultAt = (stream) =>
+            void (stream.mesh?.at && stream.die({ is: "failed", code: "ETIMEDOUT" }));
+          app.send("anybody there?");
+        },
+      ],
+    ];
+    for (const [isManaged, act] of cases) {
+      const mesh = new MovingMesh({ isManaged });
+      const pair = mesh.connect("mesh");
+      mesh.pass(KEPT_AFTER_MS);
+      act(mesh, pair);
+      mesh.pass(30);
+      expect(pair.app.closed).toEqual(RESET);
+    }
+  });
+
+  test("within 10 s where a killed agent does not come back, and at once where its port is closed", () => {
+    const mesh = meshFor("mesh");
+    const pair = mesh.connect("mesh");
+    mesh.pass(KEPT_AFTER_MS);
+    mesh.called.kill(60_000);
+    mesh.pass(9_900);
+    expect(pair.client.closed).toBeUndefined();
+    mesh.pass(200);
+    expect([pair.client.closed, mesh.caller.lost]).toEqual([RESET, ["timeout"]]);
+    mesh.pass(60_000);
+    const next = mesh.connect("mesh");
+    mesh.pass(KEPT_AFTER_MS);
+    mesh.called.kill(60_000);
+    mesh.fabric.host("10.0.0.2").unlisten(15008);
+    mesh.pass(30);
+    expect(next.client.closed).toEqual(RESET);
+  });
+});
+
+test.each(["mesh", "websocket"] as const)(
+  "with an older peer a connection of kind %s stays in the old process, as before",
+  (kind) => {
+    for (const [older, newer] of [
+      ["10.0.0.1", "called"],
+      ["10.0.0.2", "caller"],
+    ] as const) {
+      const mesh = new MovingMesh({ protocol: kind === "mesh" ? "tcp" : "http", noLinks: [older] });
+      const pair = mesh.connect(kind);
+      mesh[newer].upgrade();
+      mesh.pass(5_000);
+      expectAlive(mesh, pair);
+      expect([openIn(mesh[newer], 0), openIn(mesh[newer], 1)]).toEqual([1, 0]);
+    }
+  },
+);
+
+test("a link whose peer declines to pause goes on in the old process", () => {
+  const mesh = meshFor("mesh");
+  const pair = mesh.connect("mesh");
+  for (const { mover } of mesh.called.threads) mover?.strand();
+  mesh.caller.upgrade();
+  for (let round = 0; round < 20; round++) expectAlive(mesh, pair);
+  expect(openIn(mesh.caller, 0)).toBe(1);
+});
+
+test("a link that stays in a replaced process goes on when its peer restarts", () => {
+  const mesh = meshFor("mesh");
+  const pair = mesh.connect("mesh");
+  const peers = mesh.called.threads.flatMap(({ mover }) => mover ?? []);
+  const old = mesh.caller.threads;
+  for (const mover of peers) mover.isStranded = true;
+  mesh.caller.upgrade();
+  mesh.pass(100);
+  for (const { mover } of old) mover?.strand();
+  for (const mover of peers) mover.isStranded = false;
+  mesh.called.restart(300);
+  mesh.pass(2_000);
+  expectAlive(mesh, pair);
+});
+
+test("a field that an authority removed from a tunnel's request is still absent after a move", () => {
+  const line = { method: "GET", path: "/", authority: "server", scheme: "http" };
+  const view = viewOf({
+    ...line,
+    fields: [
+      ["x-role", undefined],
+      ["x-team", "a"],
+    ],
+  });
+  const moved = viewOf(JSON.parse(JSON.stringify(view.facts())));
+  expect([moved.header("x-role"), moved.header("x-team")]).toStrictEqual([undefined, "a"]);
+});
+
+test("offsets beyond 4 GiB are compared exactly", () => {
+  const mesh = meshFor("mesh");
+  const pair = mesh.connect("mesh");
+  mesh.pass(KEPT_AFTER_MS);
+  const far = 2 ** 40 + 2 ** 31 + 5;
+  for (const host of mesh.hosts) {
+    for (const { down, up } of [...host.store].flat())
+      for (const { end } of [down, up])
+        if (end.is === "link") Object.assign(end, { sent: far, received: far });
+    host.kill(100);
+  }
+  mesh.pass(1_000);
+  expectAlive(mesh, pair);
+  mesh.caller.upgrade();
+  mesh.pass(1_000);
+  expectAlive(mesh, pair);
+});

@@ -1,0 +1,174 @@
+// A data thread's part in moving relays between processes (docs/decisions/0073-resumed-connections.md). Relays leave as records to the main
+// thread (agent/control/upgrade/parked-relays.ts). They come back from there: unasked, or when the peer's agent asks to resume one.
+import type { Timer } from "../../base/clock.ts";
+import type { Stream } from "../../base/net/net.ts";
+import type { MovedRelay, MovedSide, MovedSocket } from "../../base/net/relay-state.ts";
+import type { Link } from "../../protocol/mesh/tcp/resumable-stream.ts";
+import type { Links, ResumeRequest } from "../../protocol/mesh/tcp/resumable-streams.ts";
+import type { Wire } from "../../protocol/mesh/tcp/transport.ts";
+import type { MovableConnection } from "../connection/open-connections.ts";
+import type { RelayMoves } from "../connection/thread-context.ts";
+import type { Plane } from "../context/proxy-context.ts";
+import { type KeepRelays, RelayKeeper } from "./relay-checkpoint.ts";
+import { recordLostRelay, restoreRelay } from "./restore-relay.ts";
+
+export interface RelayMoverDeps {
+  readonly links: Links;
+  /** The stream of a descriptor that has come to this thread. */
+  openSocket(socket: MovedSocket): Stream;
+  park(relay: MovedRelay): void;
+  /** Takes the parked relay of that key. `answer` follows within seconds, never inside this call. */
+  claim(key: string, answer: (relay: MovedRelay | undefined) => void): void;
+  /** Absent: no service manager keeps sockets. */
+  readonly keep?: KeepRelays | undefined;
+  /** `reason`: a label of ironmesh_connections_lost_total. */
+  onLost(reason: string): void;
+}
+
+const LOOK_MS = 50;
+/** After the relays that could move have left: later ones were young, or their peers declined. */
+const LOOK_LATER_MS = 250;
+/** In an upgrade, per look. Each link costs the successor a handshake, and a relay that waits for one is paused. */
+const PACE = 32;
+
+export class RelayMover implements RelayMoves {
+  readonly links: Links;
+  isStranded = false;
+  readonly #plane: Plane;
+  readonly #deps: RelayMoverDeps;
+  readonly #keeper: RelayKeeper | undefined;
+  readonly #asked = new WeakSet<MovableConnection>();
+  #look: Timer | undefined;
+  #claims = 0;
+
+  constructor(plane: Plane, deps: RelayMoverDeps) {
+    this.#plane = plane;
+    this.#deps = deps;
+    this.links = deps.links;
+    this.#keeper = deps.keep && new RelayKeeper(plane.context, deps.keep);
+    plane.context.moves = this;
+  }
+
+  /** No relay is on its way to this thread, and peers have read what it sent. */
+  get isDrained(): boolean {
+    return this.#claims === 0 && this.links.isDrained;
+  }
+
+  opened(): void {
+    this.#keeper?.opened(false);
+  }
+  ended(relay: MovableConnection): void {
+    this.#keeper?.ended(relay);
+  }
+  park(relay: MovedRelay): void {
+    this.#deps.park(relay);
+  }
+
+  // ---- leaving
+
+  /** Calls `run` once only relays that can move are open. */
+  whenOnlyMovable(run: () => void): void {
+    const { context, deps } = this.#plane;
+    if (context.open.all().every(({ movable }) => movable?.canMove === true)) run();
+    else this.#look = deps.wheel.after(LOOK_MS, () => this.whenOnlyMovable(run));
+  }
+
+  /** Parks every relay that can move, now and later. With `limitMs` all go at once, and connections that are left after it are reset. */
+  moveOut(limitMs?: number): void {
+    this.#keeper?.stop();
+    this.#look?.cancel();
+    this.#moveSome(limitMs === undefined ? PACE : Number.POSITIVE_INFINITY);
+    if (limitMs === undefined) return;
+    const { context, deps } = this.#plane;
+    deps.wheel.after(limitMs, () => {
+      for (const connection of context.open.all()) connection.cut();
+    });
+  }
+
+  /** Relays stay here until they end, and peers that ask to pause one are declined. */
+  strand(): void {
+    this.isStranded = true;
+    this.#keeper?.stop();
+    this.#look?.cancel();
+  }
+
+  #moveSome(most: number): void {
+    const { context, deps } = this.#plane;
+    let left = most;
+    const isPaced = most < Number.POSITIVE_INFINITY;
+    const next = (): void => this.#moveSome(most);
+    for (const { movable: relay } of context.open.all()) {
+      if (relay?.canMove !== true) continue;
+      if (!this.#asked.has(relay) && left-- <= 0) break;
+      this.#asked.add(relay);
+      relay.move();
+    }
+    this.#look = deps.wheel.after(isPaced && left === most ? LOOK_LATER_MS : LOOK_MS, next);
+  }
+
+  // ---- coming
+
+  /** False: the connection does not ask to resume a link. */
+  accept(stream: Stream): boolean {
+    return this.links.accept(stream, (request) => {
+      this.#claims++;
+      this.#deps.claim(request.key, (relay) => {
+        this.#claims--;
+        if (relay === undefined) request.settle("unknown");
+        else this.#resume(relay, request);
+      });
+    });
+  }
+
+  #resume(relay: MovedRelay, { wire, offsets, settle }: ResumeRequest): void {
+    const { end } = relay.down;
+    if (!wire.isOpen) {
+      this.park(relay); // the peer may ask again
+      return;
+    }
+    if (end.is === "link" && end.received === offsets.sent && end.sent === offsets.received) {
+      settle("restored");
+      this.adopt(relay, wire);
+      return;
+    }
+    settle("refused");
+    if (relay.up.end.is === "socket") this.#deps.openSocket(relay.up.end).reset();
+    this.#deps.onLost("bytes_lost");
+    this.recordLost(relay);
+  }
+
+  /** Writes the access record of a parked relay that was reset, and counts it as closed. */
+  recordLost(moved: MovedRelay): void {
+    try {
+      recordLostRelay(this.#plane, moved);
+    } catch (error) {
+      this.#plane.deps.bug(error);
+    }
+  }
+
+  /** Continues a parked relay. `wire`: the connection of a peer whose offsets agree. */
+  adopt(moved: MovedRelay, wire?: Wire): void {
+    let link: Link | undefined;
+    const open = ({ end, unread }: MovedSide): Stream => {
+      if (end.is === "socket") return this.#deps.openSocket(end);
+      link = this.links.restore(end, unread, wire);
+      return link;
+    };
+    const [down, up] = [open(moved.down), open(moved.up)];
+    let failure: string | undefined = "bug";
+    try {
+      failure = restoreRelay(this.#plane, { moved, down, up });
+    } catch (error) {
+      this.#plane.deps.bug(error);
+    }
+    if (failure === undefined) {
+      link?.goOn();
+      this.#keeper?.opened(true);
+      return;
+    }
+    down.reset();
+    up.reset();
+    this.#deps.onLost(failure);
+    if (failure === "overflow") this.recordLost(moved); // a denial has its own record
+  }
+}

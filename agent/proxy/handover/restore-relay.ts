@@ -1,0 +1,141 @@
+// Continues a relay that comes from another process or thread. The current snapshot decides again whether it may stay, before a byte moves.
+
+import { IGNORE, type Stream } from "../../base/net/net.ts";
+import type { MovedRelay } from "../../base/net/relay-state.ts";
+import type { Caller } from "../../policy/request-view.ts";
+import type { Share } from "../connection/caller-shares.ts";
+import { callerOfPeer, callerOfProgram, callerOutside } from "../connection/callers.ts";
+import { Relay, type Restored } from "../connection/relay.ts";
+import { callerOf, type Inbound, type InboundFacts, inboundAgain } from "../context/arrival.ts";
+import { type GatewayFacts, inboundOf, servedAgain } from "../context/gateway-listener.ts";
+import type { MeshView } from "../context/mesh-view.ts";
+import type { Plane } from "../context/proxy-context.ts";
+import { Admission } from "../filters/admission.ts";
+import { mayStay } from "../filters/chain.ts";
+import { isAllowedAt } from "../gateway/tcp.ts";
+import { viewOf } from "../http/request/head-view.ts";
+import type { TunnelFacts } from "../http/tunnel.ts";
+import { type InboundTcpFacts, recordLostInboundTcp, restoreInboundTcp } from "../inbound/tcp.ts";
+import {
+  type OutboundTcpFacts,
+  recordLostOutboundTcp,
+  restoreOutboundTcp,
+} from "../outbound/tcp.ts";
+
+/** One of the three is set: see HttpRole.tunnelFacts(). */
+interface TunnelRole {
+  readonly client?: OutboundTcpFacts["client"];
+  readonly inbound?: InboundFacts;
+  readonly gateway?: GatewayFacts;
+}
+type Facts = InboundTcpFacts | OutboundTcpFacts | TunnelFacts<TunnelRole>;
+
+/** A label of ironmesh_connections_lost_total. */
+export type RestoreFailure = "denied" | "overflow";
+
+/** Returns why the relay cannot go on; the caller then resets its streams. Undefined: it goes on. */
+export function restoreRelay(plane: Plane, restored: Restored): RestoreFailure | undefined {
+  const { view, context } = plane;
+  const facts = restored.moved.facts as Facts;
+  if (view === undefined) return "denied";
+  if (!context.claimRoom(shareOf(plane, view, facts, restored.down))) return "overflow";
+  const failure = restoreBy(plane, view, facts, restored);
+  context.dropClaim();
+  return failure;
+}
+
+/** Otherwise a peer could keep a connection out of the access log by pausing it for ever. A tunnel was logged with its 101. */
+export function recordLostRelay(plane: Plane, moved: MovedRelay): void {
+  const { view } = plane;
+  const facts = moved.facts as Facts;
+  if (view === undefined || facts.is === "tunnel") return;
+  const down = closedStreamOf(moved);
+  if (facts.is === "outbound") {
+    recordLostOutboundTcp(plane, view.clientOf(facts.client), facts, { moved, down });
+    return;
+  }
+  const inbound = inboundAgain(view, facts);
+  if (inbound !== undefined)
+    recordLostInboundTcp(plane, inbound, facts, callerOf(facts.arrival, down), { moved, down });
+}
+
+const closedStreamOf = ({ down: { end } }: MovedRelay): Stream => ({
+  ...{ handler: IGNORE, isOpen: false, peerAddress: end.peerAddress, peerPort: end.peerPort },
+  mesh: end.is === "link" ? end.peer : undefined,
+  ...{ write: () => 0, pause() {}, resume() {}, endWrite() {}, close() {}, reset() {} },
+});
+
+function shareOf(
+  { context: { shares } }: Plane,
+  view: MeshView,
+  facts: Facts,
+  down: Stream,
+): Share {
+  const { client, gateway }: TunnelRole =
+    facts.is === "tunnel" ? facts.role : facts.is === "outbound" ? clientIn(facts) : {};
+  if (client !== undefined && gateway === undefined)
+    return callerOfProgram(shares, view.clientOf(client));
+  return down.mesh === undefined
+    ? callerOutside(shares, down)
+    : callerOfPeer(shares, down.mesh, down);
+}
+
+const clientIn = ({ client, gateway }: OutboundTcpFacts): TunnelRole =>
+  gateway === undefined ? { client } : { gateway };
+
+function restoreBy(
+  plane: Plane,
+  view: MeshView,
+  facts: Facts,
+  restored: Restored,
+): RestoreFailure | undefined {
+  const { down } = restored;
+  if (facts.is === "tunnel") return restoreTunnel(plane, facts, restored);
+  if (facts.is === "inbound") {
+    const inbound = inboundAgain(view, facts);
+    if (inbound === undefined) return "denied";
+    return restoreInboundTcp(plane, inbound, facts, callerOf(facts.arrival, down), restored);
+  }
+  const { gateway } = facts;
+  const isAllowed =
+    gateway &&
+    ((): boolean => {
+      const served = plane.view && servedAgain(plane.view, gateway);
+      return isAllowedAt(plane, served, clientAt(gateway, down), false);
+    });
+  if (isAllowed?.() === false) {
+    recordLostRelay(plane, restored.moved);
+    return "denied";
+  }
+  const client = view.clientOf(facts.client);
+  return restoreOutboundTcp(plane, client, facts, restored, isAllowed) ? undefined : "overflow";
+}
+
+const clientAt = ({ came }: GatewayFacts, { peerAddress }: Stream): Caller => ({
+  identity: came.member,
+  address: peerAddress,
+});
+
+function restoreTunnel(
+  plane: Plane,
+  facts: TunnelFacts<TunnelRole>,
+  restored: Restored,
+): RestoreFailure | undefined {
+  const { down } = restored;
+  const { inbound, gateway } = facts.role;
+  const request = viewOf(facts.request);
+  const admits = (port: Inbound | undefined, caller: Caller): boolean =>
+    port !== undefined && mayStay(new Admission(plane, port, caller), request);
+  const isAllowed = (): boolean => {
+    const { view } = plane;
+    if (inbound !== undefined)
+      return admits(view && inboundAgain(view, inbound), callerOf(inbound.arrival, down));
+    if (gateway === undefined) return true; // the called agent decides
+    const served = view && servedAgain(view, gateway);
+    return admits(served && inboundOf(served), clientAt(gateway, down));
+  };
+  if (!isAllowed()) return "denied";
+  const hooks = { ended() {}, mayStay: isAllowed, facts: () => facts };
+  new Relay(down, plane.context, hooks).restore(restored);
+  return undefined;
+}

@@ -1,0 +1,96 @@
+import { describe, expect, test } from "bun:test";
+import type { TextEnd } from "../../../test/support/base/text-stream.ts";
+import { app, dial, settle } from "../../../test/support/http/http-conversation.ts";
+import { GET_FIELDS, Http2End } from "../../../test/support/http/http2-end.ts";
+import { MeshFixture, VIP } from "../../../test/support/mesh/mesh-fixture.ts";
+import { bytesOf } from "../../base/bytes.ts";
+import { HEAD_LIMITS, RequestHead } from "../../protocol/http1/head.ts";
+import { readRequestHead } from "../../protocol/http1/read-request.ts";
+import { asksLogin } from "./ntlm-pinning.ts";
+
+const get = (fields = ""): string => `GET / HTTP/1.1\r\nhost: a\r\n${fields}\r\n`;
+const say = (head: string, body: string): string =>
+  `HTTP/1.1 ${head}\r\ncontent-length: ${body.length}\r\n\r\n${body}`;
+
+/** Knows its connections by whoever logged in on them last, as IIS and Apache do. */
+function meshOf(shares = false): MeshFixture {
+  const mesh = new MeshFixture({ sharesConnections: shares });
+  const users = new Map<number, string>();
+  app(mesh, (end, nth) => {
+    if (!end.text.endsWith("\r\n\r\n")) return undefined;
+    const asked = end.take();
+    const [, user] = /^authorization: (?:negotiate|ntlm) (.*)\r$/im.exec(asked) ?? [];
+    if (user !== undefined) users.set(nth, user);
+    const known = users.get(nth);
+    return known === undefined
+      ? say("401 Who\r\nWWW-Authenticate: Basic realm=x, Negotiate", "nobody")
+      : say("200 OK", `${known} by ${nth}`);
+  });
+  return mesh;
+}
+
+function ask(mesh: MeshFixture, client: TextEnd, text: string): string {
+  client.take();
+  client.send(text);
+  settle(mesh);
+  return client.take().split("\r\n\r\n")[1] ?? "";
+}
+
+describe("a login that holds for a connection", () => {
+  for (const shares of [false, true])
+    for (const scheme of ["Negotiate", "NTLM"])
+      test(`is its client's alone (${scheme}, ${shares ? "one" : "a"} mesh connection for ${shares ? "all" : "each"})`, () => {
+        const mesh = meshOf(shares);
+        const [alice, bob, other] = [dial(mesh), dial(mesh), dial(mesh)];
+        expect(ask(mesh, alice, get())).toBe("nobody");
+        const page = ask(mesh, alice, get(`Authorization: ${scheme} alice\r\n`));
+        expect(page).toStartWith("alice by ");
+        expect(ask(mesh, bob, get())).toBe("nobody");
+        expect(ask(mesh, alice, get())).toBe(page);
+        expect(ask(mesh, other, get(`authorization: ${scheme} other\r\n`))).toStartWith("other by");
+        expect(ask(mesh, bob, get())).toBe("nobody");
+        expect(ask(mesh, alice, get())).toBe(page);
+        alice.end();
+        settle(mesh);
+        for (let i = 0; i < 5; i++) expect(ask(mesh, dial(mesh), get())).toBe("nobody");
+      });
+
+  test("is one in whatever case, and behind another scheme", () => {
+    const head = new RequestHead();
+    for (const [value, expected] of [
+      ["kerberos x", true],
+      ["Basic eA==, nTLM x", true],
+      ["Nego x", false],
+      ["Bearer ntlm.negotiate", false],
+      ["Bearer x, Digest negotiate", false],
+      ["", false],
+    ] as const) {
+      const bytes = bytesOf(get(`authorization: ${value}\r\n`));
+      expect(readRequestHead(head, bytes, 0, bytes.length, HEAD_LIMITS)).toBeGreaterThan(0);
+      expect([value, asksLogin(head)]).toEqual([value, expected]);
+    }
+  });
+
+  test("ends with its request where the client speaks HTTP/2, whose users may share a connection", () => {
+    const mesh = meshOf();
+    const balancer = new Http2End("client");
+    balancer.attach(mesh.client.dialOut({ address: VIP, port: 80 }, balancer));
+    settle(mesh);
+    const pages = [["authorization", "Negotiate alice"] as const, undefined].map((field, at) => {
+      balancer.take();
+      balancer.headers(1 + 2 * at, [...GET_FIELDS, ...(field === undefined ? [] : [field])]);
+      settle(mesh);
+      return balancer.take().join();
+    });
+    expect(pages).toEqual([expect.stringContaining("alice"), expect.stringContaining("nobody")]);
+  });
+
+  test("leaves connections of other clients pooled", () => {
+    const mesh = new MeshFixture();
+    const apps = app(mesh, (end) =>
+      end.take().endsWith("\r\n\r\n") ? say("200 OK", "hello") : undefined,
+    );
+    for (let i = 0; i < 5; i++) ask(mesh, dial(mesh), get("authorization: Basic Tm8=\r\n"));
+    expect(apps.length).toBe(1);
+  });
+});

@@ -1,0 +1,73 @@
+// NTLM and Negotiate log in a connection and not a request (RFC 4559 6): whatever comes on it later is answered as to that user. So a connection
+// to an app that carried such a login belongs to one client connection, until either ends. It holds through both agents, since each does so.
+import type { Stream } from "../../base/net/net.ts";
+import type { Head } from "../../protocol/http1/head.ts";
+import type { HttpUpstream } from "../upstream/http-upstream.ts";
+import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
+
+/** A client connection. */
+export interface Client {
+  /** Its stream. */
+  readonly from: Stream;
+}
+
+/** Kerberos and Nego2 are older and newer names of the same (MS-N2HT). A field may list several schemes. */
+const SCHEME = /(?:^|,)\s*(?:ntlm|negotiate|nego2|kerberos)(?=$|[\s,])/i;
+
+export const asksLogin = (head: Head): boolean => names(head, "authorization");
+export const offersLogin = (head: Head): boolean => names(head, "www-authenticate");
+
+function names(head: Head, field: string): boolean {
+  for (let at = head.find(field); at >= 0; at = head.find(field, at + 1))
+    if (mayName(head, at) && SCHEME.test(head.value(at))) return true;
+  return false;
+}
+
+const COMMA = 44;
+const [A, K, N, Z] = [97, 107, 110, 122];
+
+/** False for most, as `Bearer ...`, without reading a long token as text: one scheme that begins by another letter. */
+function mayName({ bytes, fields }: Head, index: number): boolean {
+  const [start, end] = [fields[index * 4 + 2] as number, fields[index * 4 + 3] as number];
+  const first = (bytes[start] as number) | 32;
+  const isOther = first >= A && first <= Z && first !== K && first !== N;
+  return !isOther || bytes.subarray(start, end).includes(COMMA);
+}
+
+/** A client of HTTP/2 may be a balancer, whose users share its connection and the lanes in it: what one of them did ends with the request. */
+export function keepForClient(upstream: HttpUpstream, client: Client, loggedIn: LoggedIn): void {
+  if (client.from.speaks !== undefined) upstream.close();
+  else upstream.cluster.release(upstream, () => loggedIn.keep(client, upstream));
+}
+
+/** Of a thread. Each lies here between the requests of its client connection. */
+export class LoggedIn {
+  readonly #upstreams = new Map<Client, HttpUpstream>();
+
+  keep(client: Client, upstream: HttpUpstream): void {
+    this.end(client);
+    this.#upstreams.set(client, upstream);
+  }
+
+  /** The client's connection to that cluster, if it is still open. */
+  take(client: Client, cluster: UpstreamCluster): HttpUpstream | undefined {
+    if (this.#upstreams.size === 0) return undefined;
+    const upstream = this.#upstreams.get(client);
+    if (upstream === undefined || upstream.cluster !== cluster) return undefined;
+    this.#upstreams.delete(client);
+    if (upstream.stream.isOpen && !upstream.isEndpointGone) return upstream;
+    upstream.close();
+    return undefined;
+  }
+
+  has(client: Client): boolean {
+    return this.#upstreams.has(client);
+  }
+
+  end(client: Client): void {
+    if (this.#upstreams.size === 0) return;
+    const upstream = this.#upstreams.get(client);
+    this.#upstreams.delete(client);
+    upstream?.close();
+  }
+}

@@ -1,0 +1,241 @@
+// Access records in the words of Istio's JSON access log. What a record needs of a request head is taken when the head is
+// there, and only while the log is on.
+
+import { readLatin1 } from "../../../base/bytes.ts";
+import type { Clock } from "../../../base/clock.ts";
+import type { AccessRecord, LoggedCall } from "../../../base/format/logged-call.ts";
+import type { Stream } from "../../../base/net/net.ts";
+import { REQUEST_ID_CHARS } from "../../../observe/logs/request-id.ts";
+import { paramName } from "../../../policy/jwt/token-locations.ts";
+import type { RequestHead, ResponseHead } from "../../../protocol/http1/head.ts";
+import type { Target } from "../../upstream/http-upstream.ts";
+import type { GrpcCall } from "./grpc-call.ts";
+import { KeptHead } from "./head-copy.ts";
+import type { RequestLine } from "./request-line.ts";
+import type { ForwardPlan } from "./traffic-plan.ts";
+
+/** The heads of one request and its response. An Exchange reuses it. */
+export class RequestEntry {
+  /** Of a sampled request. */
+  traceId: string | undefined;
+  /** When the head of the upstream's response came. */
+  answeredMs: number | undefined;
+  readonly request: KeptHead;
+  response: KeptHead | undefined;
+  /** Offsets in `request`, which begins with the method. */
+  #methodEnd = 0;
+  #targetStart = 0;
+  #targetEnd = 0;
+  #hostStart = 0;
+  #hostEnd = 0;
+  /** A request that came without an id has the one that it got here, as in the next hop's record. */
+  readonly #madeId = new Uint8Array(REQUEST_ID_CHARS);
+  #hasMadeId = false;
+
+  constructor(headersMax: number) {
+    this.request = new KeptHead(headersMax);
+  }
+
+  begin(head: RequestHead): void {
+    const { start } = head;
+    this.#methodEnd = head.methodEnd - start;
+    this.#targetStart = head.targetStart - start;
+    this.#targetEnd = head.targetEnd - start;
+    this.#hostStart = head.hostStart - start;
+    this.#hostEnd = head.hostEnd - start;
+    this.#hasMadeId = false;
+    this.answeredMs = undefined;
+    this.request.keep(head);
+    this.response?.clear();
+  }
+
+  /** Copies the bytes, because text would cost every request an allocation. */
+  keepMadeId(id: Uint8Array | undefined): void {
+    this.#hasMadeId = id !== undefined;
+    if (id !== undefined) this.#madeId.set(id);
+  }
+
+  keepResponse(head: ResponseHead): void {
+    this.response ??= new KeptHead(head.dropped.length);
+    this.response.keep(head);
+  }
+
+  get method(): string {
+    return readLatin1(this.request.bytes, 0, this.#methodEnd);
+  }
+
+  get authority(): string {
+    return readLatin1(this.request.bytes, this.#hostStart, this.#hostEnd);
+  }
+
+  get path(): string {
+    return withoutTokens(readLatin1(this.request.bytes, this.#targetStart, this.#targetEnd));
+  }
+
+  get requestId(): string | undefined {
+    const made = this.#hasMadeId ? readLatin1(this.#madeId, 0, REQUEST_ID_CHARS) : undefined;
+    return this.request.joined("x-request-id") ?? made;
+  }
+}
+
+/** A request at its end. */
+export interface EndedRequest {
+  readonly startMs: number;
+  readonly entry: RequestEntry | undefined;
+  readonly line?: RequestLine | undefined;
+  readonly plan: ForwardPlan | undefined;
+  readonly target: Target | undefined;
+  /** 0: the client got no answer. */
+  readonly status: number;
+  readonly flags: string;
+  readonly details: string;
+  readonly decision: string | undefined;
+  readonly requestBytes: number;
+  readonly responseBytes: number;
+  readonly grpc: Pick<GrpcCall, "isFailed" | "label">;
+  readonly response: { readonly speaksOld: boolean };
+  readonly tries: {
+    readonly transportFailure: string | undefined;
+    readonly localEnd?: string | undefined;
+    readonly attempts: number;
+  };
+}
+
+/** What an errors-only access log writes down. */
+export const isFailed = ({ status, flags, grpc }: EndedRequest): boolean =>
+  status >= 400 || status === 0 || flags !== "-" || grpc.isFailed;
+
+/** Query parameters that hold tokens: RFC 6750 2.3, and what a RequestAuthentication of this host names. */
+const HIDDEN = new Set(["access_token"]);
+export const hideParam = (name: string): void => void HIDDEN.add(paramName(name));
+
+function withoutTokens(target: string): string {
+  const query = target.indexOf("?") + 1;
+  if (query === 0) return target;
+  const shown = target
+    .slice(query)
+    .replace(/(?<=^|[&;])([^&;=]*)=[^&;]*/g, (part, name) =>
+      HIDDEN.has(paramName(name)) ? `${name}=-` : part,
+    );
+  return target.slice(0, query) + shown;
+}
+
+/** Of HTTP/1, and not of a head that could not be read. */
+function versionOf({ entry, response }: EndedRequest): string | undefined {
+  if (entry === undefined) return undefined;
+  return response.speaksOld ? "HTTP/1.0" : "HTTP/1.1";
+}
+
+/** What the connection knows and the request does not. */
+export interface Peers {
+  readonly downstreamAddress: string;
+  readonly downstreamIdentity: string | undefined;
+  readonly localAddress: string;
+  readonly serverName: string | undefined;
+  /** Of a gateway's client: an element of x-forwarded-client-cert. */
+  readonly certificate?: string | undefined;
+}
+
+/** A view of a request at its end. */
+export class EndedCall implements LoggedCall {
+  readonly traffic: LoggedCall["traffic"];
+  readonly durationMs: number;
+  readonly #request: EndedRequest;
+  readonly #downstream: Stream;
+  readonly #role: { peersOf(downstream: Stream): Peers };
+  readonly #clock: Clock;
+  #record: AccessRecord | undefined;
+
+  constructor(
+    request: EndedRequest,
+    downstream: Stream,
+    role: { peersOf(downstream: Stream): Peers },
+    traffic: LoggedCall["traffic"],
+    durationMs: number,
+    clock: Clock,
+  ) {
+    this.traffic = traffic;
+    this.durationMs = durationMs;
+    this.#request = request;
+    this.#downstream = downstream;
+    this.#role = role;
+    this.#clock = clock;
+  }
+
+  get status(): number | undefined {
+    return this.#request.status || undefined;
+  }
+  get flags(): string {
+    return this.#request.flags;
+  }
+  get isFailed(): boolean {
+    return isFailed(this.#request);
+  }
+  get grpcStatus(): string | undefined {
+    return this.#request.grpc.label;
+  }
+  get attempts(): number {
+    return this.#request.tries.attempts;
+  }
+  get responseMs(): number | undefined {
+    const { entry, startMs } = this.#request;
+    return entry?.answeredMs === undefined ? undefined : Math.max(0, entry.answeredMs - startMs);
+  }
+  get record(): AccessRecord {
+    this.#record ??= requestRecord(
+      this.#request,
+      this.#downstream,
+      this.#role.peersOf(this.#downstream),
+      {
+        durationMs: this.durationMs,
+        wallMs: this.#clock.wallMs(),
+      },
+    );
+    return this.#record;
+  }
+
+  header(of: "request" | "response", name: string): string | undefined {
+    const value = this.#request.entry?.[of]?.joined(name);
+    return value !== undefined && URL_HEADERS.includes(name) ? withoutTokens(value) : value;
+  }
+}
+
+const URL_HEADERS = ["referer", "location"];
+
+function requestRecord(
+  request: EndedRequest,
+  downstream: Stream,
+  peers: Peers,
+  { durationMs, wallMs }: { durationMs: number; wallMs: number },
+): AccessRecord {
+  const { entry, plan } = request;
+  const named = entry ?? request.line;
+  return {
+    start_time: new Date(wallMs - durationMs).toISOString(),
+    method: named?.method,
+    path: named?.path,
+    protocol: downstream.speaks ?? versionOf(request),
+    response_code: request.status,
+    grpc_status: request.grpc.label,
+    response_flags: request.flags,
+    response_code_details: request.details,
+    decision_id: request.decision,
+    upstream_transport_failure_reason: request.tries.transportFailure,
+    bytes_received: request.requestBytes,
+    bytes_sent: request.responseBytes,
+    duration: Math.round(durationMs),
+    user_agent: entry?.request.joined("user-agent"),
+    x_forwarded_for: entry?.request.joined("x-forwarded-for"),
+    request_id: named?.requestId,
+    trace_id: named?.traceId,
+    authority: entry?.authority,
+    upstream_host: request.target?.endpoint.id,
+    upstream_local_address: request.tries.localEnd,
+    upstream_cluster: plan?.cluster?.view.name,
+    downstream_local_address: peers.localAddress,
+    downstream_remote_address: peers.downstreamAddress,
+    downstream_peer_identity: peers.downstreamIdentity,
+    requested_server_name: peers.serverName,
+    route_name: plan?.name,
+  };
+}

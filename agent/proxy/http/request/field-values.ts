@@ -1,0 +1,260 @@
+// Values of the operators in a route's fields (agent/base/format/field-format.ts). Those of the request are filled in when it is sent on, those of its
+// response when that is here.
+import { concat } from "../../../base/bytes.ts";
+import { addressIn, fillFormat, type Operator, portIn } from "../../../base/format/field-format.ts";
+import { formatTime } from "../../../base/format/time-format.ts";
+import type { TlsFacts } from "../../../base/net/tls-settings.ts";
+import type { HeaderEdit, HeaderField } from "../../../policy/routing.ts";
+import type { RequestHead, ResponseHead } from "../../../protocol/http1/head.ts";
+import type { Peers } from "./access-record.ts";
+import { certificatePart } from "./certificate-parts.ts";
+import { type FieldPlan, type ForwardPlan, fieldPlan } from "./traffic-plan.ts";
+
+type Resolve = (operator: Operator, fields: EditedFields) => string | undefined;
+
+/** A head as the edits so far leave it. */
+class EditedFields {
+  readonly head: RequestHead | ResponseHead;
+  readonly #changed = new Map<string, string | undefined>();
+
+  constructor(head: RequestHead | ResponseHead) {
+    this.head = head;
+  }
+
+  get(name: string): string {
+    const value = this.#changed.has(name) ? this.#changed.get(name) : this.head.joined(name);
+    return value === undefined ? "" : asText(value);
+  }
+
+  /** As in Envoy: what is removed is gone before values are made, and an empty value changes nothing. */
+  edit(edit: HeaderEdit, resolve: Resolve): HeaderEdit {
+    for (const name of edit.remove) this.#changed.set(name, undefined);
+    const filled = edit.isFormat === true ? fill(edit, (one) => resolve(one, this), true) : edit;
+    for (const [name, value] of filled.set) this.#changed.set(name, value);
+    for (const [name, value] of filled.add) {
+      const before = this.get(name);
+      this.#changed.set(name, before === "" ? value : `${before},${value}`);
+    }
+    return filled;
+  }
+}
+
+/** Fields are read as a character for each byte. */
+const asText = (value: string): string => {
+  // biome-ignore lint/suspicious/noControlCharactersInRegex: what needs no decoding
+  if (/^[\x00-\x7f]*$/.test(value)) return value;
+  return new TextDecoder().decode(Uint8Array.from(value, (char) => char.charCodeAt(0)));
+};
+
+function fill(
+  edit: HeaderEdit,
+  resolve: (operator: Operator) => string | undefined,
+  isLast: boolean,
+): HeaderEdit {
+  const filled = (fields: readonly HeaderField[]): HeaderField[] =>
+    fields.flatMap(([name, format]) => {
+      const value = fillFormat(format, resolve, isLast);
+      return value === "" ? [] : [[name, value]];
+    });
+  const { remove } = edit;
+  const fields = { remove, set: filled(edit.set), add: filled(edit.add) };
+  return isLast ? fields : { ...fields, isFormat: true };
+}
+
+/** Facts about a request that is sent on. */
+export interface Sent {
+  readonly head: RequestHead;
+  readonly peers: Peers;
+  /** `ADDRESS:PORT` of whom it began with; port 0 where a proxy told the address. */
+  readonly client: string;
+  /** Ended here. */
+  readonly tls: TlsFacts | undefined;
+  readonly protocol: string;
+  readonly wallMs: number;
+  readonly route: string;
+  /** This one, as the mesh calls it. */
+  readonly host: string;
+  readonly cluster: string | undefined;
+}
+
+export function fillPlan(plan: ForwardPlan, sent: Sent): ForwardPlan {
+  const { formats } = plan;
+  if (formats === undefined) return plan;
+  const fields = new EditedFields(sent.head);
+  const resolve: Resolve = (operator, seen) => requestValue(operator, sent, seen);
+  const request = formats.map((edit) => fields.edit(edit, resolve));
+  const responseEdits = plan.responseEdits.map((edit) => fillEarly(edit, sent, fields));
+  return {
+    ...plan,
+    request: fieldPlan(request),
+    response: fieldPlan(responseEdits),
+    responseEdits,
+  };
+}
+
+const fillEarly = (edit: HeaderEdit, sent: Sent, fields: EditedFields): HeaderEdit =>
+  edit.isFormat === true ? fill(edit, (one) => requestValue(one, sent, fields), false) : edit;
+
+/** Of an answer that the route gives itself. */
+export function fillAnswer(
+  edit: HeaderEdit,
+  sent: () => Sent,
+  status: number,
+): readonly HeaderEdit[] {
+  if (edit.isFormat !== true) return [edit];
+  const known = sent();
+  const early = fillEarly(edit, known, new EditedFields(known.head));
+  const answered = { status, flags: "-", details: "direct_response", afterMs: 0, attempts: 0 };
+  return finishEdits([early], { ...answered, upstream: undefined });
+}
+
+/** Undefined: it belongs to the response. */
+function requestValue(
+  { name, argument }: Operator,
+  sent: Sent,
+  fields: EditedFields,
+): string | undefined {
+  const { head, peers, tls } = sent;
+  const { certificate } = tls ?? {};
+  const direct = peers.downstreamAddress;
+  const remote = sent.client;
+  switch (name) {
+    case "QUERY_PARAM":
+      return paramIn(head.query, argument);
+    case "REQ":
+    case "REQUEST_HEADER":
+      return firstOf(argument, (one) => pseudo(one, head) ?? fields.get(one));
+    case "PROTOCOL":
+      return sent.protocol;
+    case "START_TIME":
+      return timeBy(argument, sent.wallMs);
+    case "DOWNSTREAM_REMOTE_ADDRESS":
+      return remote;
+    case "DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT":
+      return addressIn(remote);
+    case "DOWNSTREAM_REMOTE_PORT":
+      return portIn(remote);
+    case "DOWNSTREAM_DIRECT_REMOTE_ADDRESS":
+      return direct;
+    case "DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT":
+      return addressIn(direct);
+    case "DOWNSTREAM_DIRECT_REMOTE_PORT":
+      return portIn(direct);
+    case "DOWNSTREAM_LOCAL_ADDRESS":
+      return peers.localAddress;
+    case "DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT":
+      return addressIn(peers.localAddress);
+    case "DOWNSTREAM_LOCAL_PORT":
+      return portIn(peers.localAddress);
+    case "REQUESTED_SERVER_NAME":
+      return peers.serverName ?? "";
+    case "DOWNSTREAM_PEER_SUBJECT":
+      return certificatePart(peers.certificate, "Subject");
+    case "DOWNSTREAM_PEER_URI_SAN":
+      return certificatePart(peers.certificate, "URI");
+    case "DOWNSTREAM_PEER_DNS_SAN":
+      return certificatePart(peers.certificate, "DNS");
+    case "DOWNSTREAM_PEER_FINGERPRINT_256":
+      return certificatePart(peers.certificate, "Hash");
+    case "DOWNSTREAM_PEER_CERT":
+      return certificatePart(peers.certificate, "Cert");
+    case "DOWNSTREAM_PEER_ISSUER":
+      return certificate?.issuer ?? "";
+    case "DOWNSTREAM_PEER_SERIAL":
+      return certificate?.serial ?? "";
+    case "DOWNSTREAM_PEER_FINGERPRINT_1":
+      return certificate?.sha1 ?? "";
+    case "DOWNSTREAM_PEER_CERT_V_START":
+      return timeBy(argument, certificate?.fromMs);
+    case "DOWNSTREAM_PEER_CERT_V_END":
+      return timeBy(argument, certificate?.untilMs);
+    case "DOWNSTREAM_TLS_VERSION":
+      return tls?.version ?? "";
+    case "DOWNSTREAM_TLS_CIPHER":
+      return tls?.cipher ?? "";
+    case "ROUTE_NAME":
+      return sent.route;
+    case "HOSTNAME":
+      return sent.host;
+    case "UPSTREAM_CLUSTER":
+      return sent.cluster ?? "";
+    default:
+      return undefined;
+  }
+}
+
+const timeBy = (format: string, atMs: number | undefined): string =>
+  atMs === undefined ? "" : formatTime(format || "%Y-%m-%dT%H:%M:%E3SZ", new Date(atMs));
+
+/** The first of that name, as it was written. */
+function paramIn(query: string, name: string): string {
+  const found = query
+    .replace(/^\?/, "")
+    .split("&")
+    .find((pair) => pair.split("=", 1)[0] === name);
+  return found?.slice(name.length + 1) ?? "";
+}
+
+/** `NAME?OTHER`: the other's value where the first has none. */
+const firstOf = (argument: string, resolve: (name: string) => string): string =>
+  argument
+    .toLowerCase()
+    .split("?")
+    .map(resolve)
+    .find((value) => value !== "") ?? "";
+
+function pseudo(name: string, head: RequestHead): string | undefined {
+  if (name === ":path") return head.target;
+  if (name === ":method") return head.method;
+  if (name === ":scheme") return head.scheme;
+  return name === ":authority" || name === "host" ? head.authority : undefined;
+}
+
+// ---- responses
+
+/** Facts about a response. */
+export interface Answered {
+  readonly status: number;
+  /** `-`: nothing went wrong. */
+  readonly flags: string;
+  /** Envoy's words for how the answer came about. */
+  readonly details: string;
+  /** Since the request came. */
+  readonly afterMs: number;
+  /** How often apps were asked. */
+  readonly attempts: number;
+  /** `ADDRESS:PORT`. */
+  readonly upstream: string | undefined;
+}
+
+const answerValue = ({ name }: Operator, answered: Answered): string => {
+  const { status, flags, upstream = "" } = answered;
+  if (name === "RESPONSE_CODE") return `${status}`;
+  if (name === "RESPONSE_CODE_DETAILS") return answered.details;
+  if (name === "RESPONSE_DURATION") return `${Math.round(answered.afterMs)}`;
+  if (name === "UPSTREAM_REQUEST_ATTEMPT_COUNT") return `${answered.attempts}`;
+  if (name === "RESPONSE_FLAGS") return flags;
+  if (name === "UPSTREAM_HOST" || name === "UPSTREAM_REMOTE_ADDRESS") return upstream;
+  if (name === "UPSTREAM_REMOTE_ADDRESS_WITHOUT_PORT") return addressIn(upstream);
+  return name === "UPSTREAM_REMOTE_PORT" ? portIn(upstream) : "";
+};
+
+/** The fields that an app's response gets. */
+export function finishPlan(plan: FieldPlan, head: ResponseHead, answered: Answered): FieldPlan {
+  const fields = new EditedFields(head);
+  const resolve: Resolve = (operator, seen) =>
+    operator.name === "RESP" || operator.name === "RESPONSE_HEADER"
+      ? firstOf(operator.argument, (name) => seen.get(name))
+      : answerValue(operator, answered);
+  const made = fieldPlan((plan.late ?? []).map((edit) => fields.edit(edit, resolve)));
+  return { drops: [...made.drops, ...plan.drops], tail: concat([made.tail, plan.tail]) };
+}
+
+/** The same for an answer of the agent's own. */
+export const finishEdits = (
+  edits: readonly HeaderEdit[],
+  answered: Answered,
+): readonly HeaderEdit[] =>
+  edits.map((edit) =>
+    edit.isFormat === true ? fill(edit, (one) => answerValue(one, answered), true) : edit,
+  );

@@ -1,0 +1,29 @@
+// A copy of a head's fields for the access log, taken before the head is edited in place. Its memory is reused, and text is made only for a
+// request that gets logged. So a log of errors costs a good request little more than a copy of its head.
+import { copyBytes } from "../../../base/copy-bytes.ts";
+import { Head } from "../../../protocol/http1/head.ts";
+
+/** A larger buffer serves one request only. */
+const BUFFER_BYTES = 2_048;
+
+export class KeptHead extends Head {
+  readonly #buffer = new Uint8Array(BUFFER_BYTES);
+
+  constructor(headersMax: number) {
+    super(headersMax, []);
+  }
+
+  keep(head: Head): void {
+    const { start, headEnd, fieldCount, fields, dropped } = head;
+    this.bytes = headEnd - start > BUFFER_BYTES ? new Uint8Array(headEnd - start) : this.#buffer;
+    copyBytes(head.bytes, start, headEnd, this.bytes, 0);
+    this.fieldCount = Math.min(fieldCount, this.dropped.length);
+    this.nameBits = head.nameBits;
+    for (let i = 0; i < fieldCount; i++) this.dropped[i] = dropped[i] as number;
+    for (let i = 0; i < fieldCount * 4; i++) this.fields[i] = (fields[i] as number) - start;
+  }
+
+  clear(): void {
+    this.forget(this.#buffer, 0);
+  }
+}

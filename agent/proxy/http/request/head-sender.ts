@@ -1,0 +1,176 @@
+// Puts a head that was read, edited for the next hop, and what came with its body into as few pieces as can be: in place when
+// nothing follows the head, otherwise in the thread's scratch, body behind it. One per thread; what it placed is valid within the event.
+
+import { bytesOf } from "../../../base/bytes.ts";
+import { copyBytes } from "../../../base/copy-bytes.ts";
+import type { Network } from "../../../base/net/net.ts";
+import type { RequestIds } from "../../../observe/logs/request-id.ts";
+import {
+  editInPlace,
+  editInto,
+  type RequestRewrite,
+  rewriteInto,
+} from "../../../protocol/http1/edit.ts";
+import type { RequestHead, ResponseHead } from "../../../protocol/http1/head.ts";
+import { FieldTail } from "./field-tail.ts";
+import type { RequestTrace } from "./request-trace.ts";
+import { rewriteOf } from "./rewrite.ts";
+import { SCHEME_NAME, takesScheme } from "./scheme-field.ts";
+import type { FieldPlan, ForwardPlan } from "./traffic-plan.ts";
+
+const AS_IT_IS: RequestRewrite = { target: undefined, authority: undefined };
+const CLOSE = bytesOf("connection: close\r\n");
+
+export class HeadSender {
+  /** What is to be sent: bytes[start..end). */
+  bytes: Uint8Array;
+  start = 0;
+  end = 0;
+  #hasMadeId = false;
+  readonly #network: Network;
+  readonly #requestIds: RequestIds;
+  readonly #tail: FieldTail;
+  /** Where the scratch ends for heads: the tail lies behind. */
+  readonly #limit: number;
+
+  constructor(deps: { network: Network; requestIds: RequestIds }) {
+    this.#network = deps.network;
+    this.#requestIds = deps.requestIds;
+    this.bytes = deps.network.scratch.bytes;
+    this.#tail = new FieldTail(deps.network.scratch);
+    this.#limit = this.#tail.start;
+  }
+
+  /** The x-request-id that the last request got here. Undefined: it came with one, or its route says otherwise. */
+  get madeId(): Uint8Array | undefined {
+    return this.#hasMadeId ? this.#requestIds.lastBytes : undefined;
+  }
+
+  /** Places the request's head, followed by bytes[headEnd..stop) as far as it fits; returns where that ends, or -1 when the head is
+   *  too long. [headEnd, limit) may be overwritten; limit 0: it may not. */
+  placeRequest(
+    head: RequestHead,
+    identityFields: Uint8Array,
+    plan: ForwardPlan,
+    bytes: Uint8Array,
+    headEnd: number,
+    stop: number,
+    limit: number,
+    trace?: RequestTrace,
+  ): number {
+    const tail = this.#requestTail(head, identityFields, plan.request);
+    trace?.propagate(head, plan, tail, this.madeId);
+    if (head.find(SCHEME_NAME) >= 0 && !takesScheme(plan)) head.drop(SCHEME_NAME);
+    if (tail.isFull) return -1;
+    const rewrite = plan.rewrite === undefined ? undefined : rewriteOf(plan.rewrite, plan, head);
+    if (rewrite === undefined && !head.isSimple)
+      return this.#place(head, tail, bytes, headEnd, stop, limit);
+    const { scratch } = this.#network;
+    const end = rewriteInto(
+      head,
+      rewrite ?? AS_IT_IS,
+      tail.bytes,
+      tail.start,
+      tail.end,
+      scratch.bytes,
+      scratch.start,
+      this.#limit,
+    );
+    return this.#behind(end, bytes, headEnd, stop);
+  }
+
+  /** As placeRequest. */
+  placeResponse(
+    head: ResponseHead,
+    plan: FieldPlan | undefined,
+    isLast: boolean,
+    bytes: Uint8Array,
+    headEnd: number,
+    stop: number,
+    limit: number,
+  ): number {
+    const tail = this.#tail;
+    tail.reset();
+    if (plan !== undefined) {
+      for (const name of plan.drops) head.drop(name);
+      tail.append(plan.tail);
+      if (tail.isFull) return -1;
+    }
+    if (isLast) tail.append(CLOSE);
+    if (tail.isEmpty && head.droppedCount === 0 && head.minorVersion === 1) {
+      this.bytes = bytes;
+      this.start = head.start;
+      this.end = stop;
+      return stop;
+    }
+    return this.#place(head, tail, bytes, headEnd, stop, headEnd === stop ? limit : 0);
+  }
+
+  /** The head of a 101, without what follows it. */
+  placeSwitch(head: ResponseHead, bytes: Uint8Array, headEnd: number): number {
+    this.#tail.reset();
+    return this.#place(head, this.#tail, bytes, headEnd, headEnd, 0);
+  }
+
+  #requestTail(head: RequestHead, identityFields: Uint8Array, plan: FieldPlan): FieldTail {
+    const tail = this.#tail;
+    tail.reset();
+    const { drops } = plan;
+    for (const name of drops) head.drop(name);
+    // What a route sets or removes is not made anew.
+    this.#hasMadeId = head.find("x-request-id") < 0 && !drops.includes("x-request-id");
+    if (this.#hasMadeId) tail.end = this.#requestIds.write(tail.bytes, tail.end);
+    // It is the state of the trace that its caller was in, and means nothing in another or in none.
+    if (head.find("tracestate") >= 0 && head.find("traceparent") < 0) head.drop("tracestate");
+    tail.append(identityFields);
+    tail.append(plan.tail);
+    return tail;
+  }
+
+  #place(
+    head: RequestHead | ResponseHead,
+    tail: FieldTail,
+    bytes: Uint8Array,
+    headEnd: number,
+    stop: number,
+    limit: number,
+  ): number {
+    if (limit > 0) {
+      const start = head.start;
+      const end = editInPlace(head, tail.bytes, tail.start, tail.end, limit);
+      if (end >= 0) {
+        this.bytes = bytes;
+        this.start = start;
+        this.end = end;
+        return headEnd;
+      }
+    }
+    const { scratch } = this.#network;
+    const end = editInto(
+      head,
+      tail.bytes,
+      tail.start,
+      tail.end,
+      scratch.bytes,
+      scratch.start,
+      this.#limit,
+    );
+    return this.#behind(end, bytes, headEnd, stop);
+  }
+
+  /** The head ends at `end` in the scratch; puts the body's beginning behind it. */
+  #behind(end: number, bytes: Uint8Array, headEnd: number, stop: number): number {
+    if (end < 0) return -1;
+    const { scratch } = this.#network;
+    const length = Math.min(stop - headEnd, this.#limit - end);
+    if (length > 0) {
+      if (bytes === scratch.bytes) {
+        scratch.bytes.copyWithin(end, headEnd, headEnd + length);
+      } else copyBytes(bytes, headEnd, headEnd + length, scratch.bytes, end);
+    }
+    this.bytes = scratch.bytes;
+    this.start = scratch.start;
+    this.end = end + length;
+    return headEnd + length;
+  }
+}

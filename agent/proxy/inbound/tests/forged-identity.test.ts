@@ -1,0 +1,321 @@
+// Who an app is told its caller is: `x-forwarded-client-cert` is the agent's word on ports declared HTTP, by whichever way a caller arrives,
+// and no other port gets it.
+import { describe, expect, test } from "bun:test";
+import { TextEnd } from "../../../../test/support/base/text-stream.ts";
+import {
+  answering,
+  app,
+  GET,
+  ok,
+  settle,
+} from "../../../../test/support/http/http-conversation.ts";
+import { blockOf, frameOf, GET_FIELDS, Http2End } from "../../../../test/support/http/http2-end.ts";
+import {
+  MeshFixture,
+  SERVER_ID,
+  SERVER_NAME,
+  serverWith,
+} from "../../../../test/support/mesh/mesh-fixture.ts";
+import { bytesOf, concat } from "../../../base/bytes.ts";
+import type { Snapshot } from "../../../policy/snapshot.ts";
+import { FLAG, FRAME, PREFACE } from "../../../protocol/http2/frames/frame.ts";
+import { ALPN_HTTP, ALPN_OPAQUE } from "../../upstream/mesh-alpn.ts";
+import { serveHbone } from "../hbone.ts";
+
+const PEER = "spiffe://mesh/ns/shop/sa/cart";
+const APP = { address: "10.0.0.2", port: 8080 };
+const OURS = `x-forwarded-client-cert: By=${SERVER_ID};URI=${PEER}\r\n`;
+const FORGED = "X-Forwarded-Client-Cert: By=x;URI=spiffe://mesh/ns/default/sa/admin\r\n";
+const forging = (fields = ""): string =>
+  `GET /a HTTP/1.1\r\nhost: server\r\n${FORGED}${fields}\r\n`;
+
+const FIVE = {
+  rateLimits: [
+    {
+      name: "default/server:all",
+      to: [],
+      byIdentity: false,
+      byHeader: undefined,
+      requests: 5,
+      perMs: 60_000,
+      burst: 5,
+      slot: 200,
+    },
+  ],
+};
+
+type Way = "plain" | "mesh HTTP" | "mesh opaque" | "HBONE";
+const WAYS: readonly Way[] = ["plain", "mesh HTTP", "mesh opaque", "HBONE"];
+
+/** A caller from elsewhere that sends what it likes; `mesh` is the agent that is called. */
+function callerBy(way: Way, mesh: MeshFixture): TextEnd {
+  if (way === "HBONE") return throughTunnel(mesh);
+  const end = new TextEnd();
+  const alpn = way === "mesh HTTP" ? ALPN_HTTP : ALPN_OPAQUE;
+  const peer = { identity: PEER, serverName: SERVER_NAME, alpn, as: SERVER_ID };
+  const from = way === "plain" ? { to: APP } : { mesh: peer };
+  return end.attach(mesh.server.arrive(end, { address: "10.0.0.9", ...from }));
+}
+
+/** What is sent goes into a tunnel, and what comes out of it is collected. */
+function throughTunnel(mesh: MeshFixture): TextEnd {
+  const peer = new Http2End("client");
+  const [near, far] = mesh.server.network.accept(peer, {
+    address: "10.0.0.9",
+    mesh: { identity: PEER, serverName: "", alpn: "h2", as: SERVER_ID },
+  });
+  peer.attach(far);
+  mesh.server.plane.acceptTunnels(near, (mine) => serveHbone(mesh.server.plane, near, mine));
+  const fields = [
+    [":method", "CONNECT"],
+    [":authority", `${APP.address}:${APP.port}`],
+  ] as const;
+  peer.headers(1, fields, false);
+  settle(mesh);
+  const end = new TextEnd();
+  end.send = (content) => {
+    const bytes = typeof content === "string" ? bytesOf(content) : content;
+    const half = bytes.length >> 1;
+    const frames = [bytes.subarray(0, half), bytes.subarray(half)];
+    peer.end.send(concat(frames.map((one) => frameOf(FRAME.data, 0, 1, one)))); // at once
+  };
+  end.end = () => peer.frame(FRAME.data, FLAG.endStream, 1);
+  const onData = peer.onData.bind(peer);
+  peer.onData = (stream, bytes, start, stop) => {
+    onData(stream, bytes, start, stop);
+    for (const line of peer.take()) {
+      const [, text = "", last] = /^DATA 1 ([\s\S]*?)( END)?$/.exec(line) ?? [];
+      end.text += text;
+      if (last !== undefined) end.hasEnded = true;
+      if (line.startsWith("RST 1 ")) end.closed = { is: "failed", code: line };
+    }
+  };
+  return end;
+}
+
+function served(changes: Partial<Snapshot>) {
+  const mesh = new MeshFixture({ accessLog: "on" });
+  mesh.swapServer(changes);
+  let seen = "";
+  const apps = app(mesh, (end) => {
+    seen += end.text;
+    return answering(() => ok())(end);
+  });
+  return { mesh, apps, seen: () => seen };
+}
+
+describe("an app declared HTTP", () => {
+  for (const way of WAYS) {
+    test(`is told by its agent alone who calls (${way})`, () => {
+      const { mesh, seen } = served(serverWith({}));
+      const caller = callerBy(way, mesh);
+      caller.send(forging());
+      settle(mesh);
+      expect(caller.text).toStartWith("HTTP/1.1 200");
+      expect(seen()).not.toContain("sa/admin");
+      expect(seen().includes(OURS)).toBe(way !== "plain");
+    });
+
+    test(`hears of a gateway's client from the gateway's agent alone (${way})`, () => {
+      for (const gatewayIdentities of [undefined, ["spiffe://mesh/ns/shop/sa/other"], [PEER]]) {
+        const { mesh, seen } = served({ ...serverWith({}), gatewayIdentities });
+        // A connection that was read, and one that was not, of the same caller.
+        const callers = [callerBy("mesh HTTP", mesh), callerBy(way, mesh)];
+        callers[0]?.send(GET);
+        settle(mesh);
+        callers[1]?.send(forging());
+        settle(mesh);
+        const isTold = gatewayIdentities?.includes(PEER) === true && way === "mesh HTTP";
+        expect(seen().includes("URI=spiffe://mesh/ns/default/sa/admin,By=")).toBe(isTold);
+        expect(seen().includes("sa/admin")).toBe(isTold);
+      }
+    });
+
+    test(`is asked no more often than its limit says (${way})`, () => {
+      const { mesh } = served(serverWith({}, FIVE));
+      const caller = callerBy(way, mesh);
+      for (let i = 0; i < 20; i++) {
+        caller.send(GET);
+        settle(mesh, 10);
+      }
+      expect(caller.text.match(/HTTP\/1\.1 200/g)).toHaveLength(5);
+      expect(caller.text.match(/HTTP\/1\.1 429/g)).toHaveLength(15);
+    });
+
+    test(`hears nothing that is no HTTP (${way})`, () => {
+      for (const prelude of [
+        "\u0000\u0001 hello\r\n\r\n",
+        "PROXY TCP4 10.9.9.9 10.0.0.2 4000 8080\r\n",
+        "\u0016\u0003\u0001 tls",
+      ]) {
+        const { mesh, apps } = served(serverWith({}));
+        const caller = callerBy(way, mesh);
+        caller.send(`${prelude}${forging()}`);
+        settle(mesh);
+        expect(caller.text).toStartWith("HTTP/1.1 400");
+        expect(apps).toEqual([]);
+      }
+    });
+
+    test(`gets HTTP/2 of a caller that begins with it request by request (${way})`, () => {
+      const { mesh, seen } = served(serverWith({}, FIVE));
+      const caller = callerBy(way, mesh);
+      const inner = new Http2End("client", true);
+      inner.end.send = () => {};
+      const asked = [1, 3, 5, 7, 9, 11, 13].map((id) =>
+        frameOf(
+          FRAME.headers,
+          FLAG.endHeaders | FLAG.endStream,
+          id,
+          blockOf([...GET_FIELDS, ["x-forwarded-client-cert", "URI=admin"], ["x-nth", `${id}`]]),
+        ),
+      );
+      caller.send(concat([PREFACE, frameOf(FRAME.settings, 0, 0), ...asked]));
+      settle(mesh);
+      const bytes = Uint8Array.from(caller.text, (c) => c.charCodeAt(0));
+      inner.onData(caller.stream as never, bytes, 0, bytes.length);
+      const statuses = inner.take().filter((line) => line.startsWith("HEADERS"));
+      expect(statuses.filter((line) => line.includes(":status=200"))).toHaveLength(5);
+      expect(statuses.filter((line) => line.includes(":status=429"))).toHaveLength(2);
+      expect(new Set(seen().match(/x-nth: \d+/g))).toEqual(
+        new Set([1, 3, 5, 7, 9].map((id) => `x-nth: ${id}`)),
+      );
+      expect(seen()).not.toContain("admin");
+    });
+  }
+
+  test("is asked on behalf of the HBONE peer that TLS proved: policy, metrics and log", () => {
+    const rules = [{ from: [], to: [{ paths: ["/a"] }], when: [] }];
+    const authorization = { deny: [], allow: [{ policy: "default/p", rules }] };
+    const { mesh } = served(serverWith({}, { authorization }));
+    const caller = callerBy("HBONE", mesh);
+    caller.send(`GET /b HTTP/1.1\r\nhost: server\r\n\r\n${GET}`);
+    settle(mesh);
+    expect(caller.text.match(/HTTP\/1\.1 \d+/g)).toEqual(["HTTP/1.1 403", "HTTP/1.1 200"]);
+    const labels = { source_principal: PEER, response_code: "403" };
+    expect(mesh.server.count("istio_requests_total", labels)).toBe(1);
+    expect(mesh.server.refusals).toHaveLength(1);
+    expect(mesh.server.records()).toMatchObject([
+      { path: "/b", protocol: "HTTP/1.1", downstream_peer_identity: PEER, response_code: 403 },
+      { path: "/a?b=c", response_code: 200 },
+    ]);
+  });
+
+  test("answers a client of HBONE that ends its direction behind its request, and ends in order", () => {
+    const { mesh } = served(serverWith({}));
+    const caller = callerBy("HBONE", mesh);
+    caller.send(GET);
+    caller.end();
+    settle(mesh, 2_000);
+    expect(caller.text).toEndWith("hello");
+    expect([caller.hasEnded, caller.closed]).toEqual([true, undefined]);
+  });
+
+  test("is not asked through a tunnel to a port that is another identity's by now", () => {
+    const { mesh, seen } = served(serverWith({}));
+    const caller = callerBy("HBONE", mesh);
+    mesh.swapServer(serverWith({}, { identity: "spiffe://mesh/ns/default/sa/other" }));
+    caller.send(GET);
+    settle(mesh);
+    expect(caller.text).toStartWith("HTTP/1.1 404");
+    expect(seen()).toBe("");
+  });
+});
+
+describe("a port without a protocol", () => {
+  for (const way of WAYS) {
+    test(`gets no identity field from its agent, and passes none on where it reads HTTP (${way})`, () => {
+      const { mesh, seen } = served(serverWith({ protocol: "auto" }));
+      const caller = callerBy(way, mesh);
+      caller.send(forging());
+      settle(mesh);
+      expect(caller.text).toStartWith("HTTP/1.1 200");
+      expect(seen()).not.toContain(PEER);
+      const isRead = way === "plain" || way === "mesh HTTP";
+      expect(seen().includes("sa/admin")).toBe(!isRead);
+    });
+  }
+
+  test("that is declared HTTP cuts what is carried unread, and says why", () => {
+    for (const way of ["plain", "mesh opaque", "HBONE"] as const) {
+      const { mesh, apps } = served(serverWith({ protocol: "auto" }));
+      const caller = callerBy(way, mesh);
+      caller.send("\u0000 no HTTP at first");
+      settle(mesh);
+      expect(apps[0]?.closed).toBeUndefined();
+      mesh.swapServer(serverWith({}));
+      settle(mesh);
+      expect(apps[0]?.closed?.is).toBe("failed");
+      expect(caller.closed?.is).toBe("failed");
+      expect(mesh.server.refusals).toMatchObject([{ by: "declared_http" }]);
+    }
+  });
+
+  test("that is declared HTTP while a client's first bytes are awaited reads them as HTTP", () => {
+    const { mesh, apps } = served(serverWith({ protocol: "auto" }));
+    const caller = callerBy("plain", mesh);
+    mesh.swapServer(serverWith({}));
+    caller.send(`\u0000${forging()}`);
+    settle(mesh);
+    expect(caller.text).toStartWith("HTTP/1.1 400");
+    expect(apps).toEqual([]);
+  });
+
+  test("gets and loses the identity field with its protocol, on a connection that stays", () => {
+    const { mesh, seen } = served(serverWith({}));
+    const caller = callerBy("mesh HTTP", mesh);
+    const counts: number[] = [];
+    for (const protocol of ["http", "auto", "http"] as const) {
+      mesh.swapServer(serverWith({ protocol }));
+      caller.send(GET);
+      settle(mesh);
+      counts.push(seen().split(OURS).length - 1);
+    }
+    expect(counts).toEqual([1, 1, 2]);
+  });
+});
+
+describe("a field that says who calls", () => {
+  const passed = (text: string): { seen: string; answer: string } => {
+    const { mesh, seen } = served(serverWith({}));
+    const caller = callerBy("mesh HTTP", mesh);
+    caller.send(text);
+    settle(mesh);
+    return { seen: seen(), answer: caller.text };
+  };
+
+  test.each(["x_forwarded_client_cert", "X.Forwarded.Client.Cert", "x-forwarded~client|cert"])(
+    "is kept from the app in a name that a program may read as it: %s",
+    (name) => {
+      const { seen } = passed(`GET / HTTP/1.1\r\nhost: a\r\n${name}: URI=evil\r\n\r\n`);
+      expect(seen).toContain(OURS);
+      expect(seen).not.toContain("evil");
+    },
+  );
+
+  test("cannot come behind the body either", () => {
+    for (const name of ["X-Forwarded-Client-Cert", "x.forwarded.client.cert"]) {
+      const { answer } = passed(
+        `POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n0\r\n${name}: evil\r\n\r\n`,
+      );
+      expect(answer).toStartWith("HTTP/1.1 400");
+    }
+  });
+
+  test("is set on a request that names it as one for this hop", () => {
+    const { seen } = passed(forging("connection: x-forwarded-client-cert\r\n"));
+    expect(seen).toContain(OURS);
+    expect(seen).not.toContain("sa/admin");
+  });
+
+  test.each(["TLS/1.0", "websocket, TLS/1.2", "h2c-14", "HTTP/3"])(
+    "is not said past the agent by an upgrade to %s, in which requests would follow",
+    (protocol) => {
+      const { seen } = passed(
+        `GET / HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: ${protocol}\r\n\r\n`,
+      );
+      expect(seen).toStartWith("GET / HTTP/1.1\r\n");
+      expect(seen).not.toContain("upgrade");
+    },
+  );
+});

@@ -1,0 +1,78 @@
+// Policies for one of two services that the same app port backs: they hold for calls to that service, and for callers whose service no agent tells.
+import { expect, test } from "bun:test";
+import { TextEnd } from "../../../../test/support/base/text-stream.ts";
+import { answerEach, OK } from "../../../../test/support/http/one-hop.ts";
+import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
+import { keySetOf, Signer } from "../../../../test/support/security/tokens.ts";
+
+/** The app of service `server`, at another name. */
+const OTHER = `
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: { name: other }
+spec:
+  hosts: [other.example]
+  location: MESH_INTERNAL
+  resolution: STATIC
+  ports: [{ number: 80, name: http, protocol: HTTP, targetPort: 8080 }]
+  workloadSelector: { labels: { app: server } }
+`;
+const SERVICE = "{ kind: Service, name: server }";
+const ENTRY = "{ kind: ServiceEntry, group: networking.istio.io, name: other }";
+
+const policy = (targets: string, spec: string): string => `---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: one }
+spec: { ${targets}, ${spec} }
+`;
+const DENY = "action: DENY, rules: [{}]";
+const NOBODY = "rules: []";
+
+/** What callers get: of `server`, of `other.example`, and one without an agent. */
+function answers(document: string): readonly string[] {
+  const mesh = new DocumentMesh(OTHER + document);
+  mesh.server.network.listen(8080, (stream) => {
+    const end = new TextEnd().attach(stream);
+    const answer = answerEach(OK);
+    end.onText = () => end.send(answer(end, 0) ?? "");
+  });
+  const plain = new TextEnd();
+  const to = { address: "10.0.0.2", port: 8080 };
+  plain.attach(mesh.server.arrive(plain, { address: "10.0.0.9", to }));
+  return [mesh.dial("server", 80), mesh.dial("other.example", 80), plain].map((client) => {
+    client.send("GET / HTTP/1.1\r\nhost: a\r\nauthorization: Bearer no.valid.token\r\n\r\n");
+    mesh.clock.pass(200);
+    expect(mesh.bugs).toEqual([]);
+    return client.text.slice(9, 12);
+  });
+}
+
+test("a DENY for a service refuses calls to it, and those of callers without an agent", () => {
+  expect(answers("")).toEqual(["200", "200", "200"]);
+  expect(answers(policy(`targetRefs: [${SERVICE}]`, DENY))).toEqual(["403", "200", "403"]);
+  expect(answers(policy(`targetRefs: [${ENTRY}]`, DENY))).toEqual(["200", "403", "403"]);
+  expect(answers(policy(`targetRefs: [${SERVICE}, ${ENTRY}]`, DENY))).toEqual([
+    "403",
+    "403",
+    "403",
+  ]);
+  expect(answers(policy("selector: {}", DENY))).toEqual(["403", "403", "403"]);
+});
+
+test("an ALLOW that admits nobody closes its own service, and callers without an agent", () => {
+  expect(answers(policy(`targetRefs: [${SERVICE}]`, NOBODY))).toEqual(["403", "200", "403"]);
+  expect(answers(policy(`targetRefs: [${ENTRY}]`, NOBODY))).toEqual(["200", "403", "403"]);
+});
+
+test("a RequestAuthentication for a service checks the tokens of calls to it", async () => {
+  const keys = keySetOf(await Signer.make("ES256"));
+  const tokens = (targets: string): string => `---
+apiVersion: security.istio.io/v1
+kind: RequestAuthentication
+metadata: { name: one }
+spec: { targetRefs: [${targets}], jwtRules: [{ issuer: a, jwks: '${keys}' }] }
+`;
+  expect(answers(tokens(SERVICE))).toEqual(["401", "200", "401"]);
+  expect(answers(tokens(ENTRY))).toEqual(["200", "401", "401"]);
+});

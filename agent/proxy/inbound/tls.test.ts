@@ -1,0 +1,49 @@
+import { describe, expect, test } from "bun:test";
+import { TextEnd } from "../../../test/support/base/text-stream.ts";
+import { app, ok, settle } from "../../../test/support/http/http-conversation.ts";
+import { MeshFixture, serverWith } from "../../../test/support/mesh/mesh-fixture.ts";
+import { helloFor } from "../../../test/support/network/client-hello-bytes.ts";
+import type { TlsTerms } from "../../base/net/tls-settings.ts";
+
+const SIMPLE: TlsTerms = {
+  ...{ credentials: [{ name: "shop" }], minVersion: "TLSv1.2", maxVersion: "TLSv1.3", alpn: [] },
+};
+const MUTUAL: TlsTerms = {
+  ...SIMPLE,
+  clients: { isRequired: true, authorities: { name: "shop" } },
+};
+
+describe("a connection that began by other terms of its port than those that hold now ends", () => {
+  for (const protocol of ["http", "tcp"] as const)
+    for (const [name, before, after, isServed] of [
+      ["the same", SIMPLE, { ...SIMPLE, credentials: [{ name: "renewed" }] }, true],
+      ["callers must show a certificate", SIMPLE, MUTUAL, false],
+      ["callers must speak TLS", undefined, SIMPLE, false],
+      ["the app ends TLS itself", SIMPLE, undefined, false],
+    ] as const)
+      test(`${protocol}: ${name}`, () => {
+        const mesh = new MeshFixture();
+        mesh.server.plane.endTls = (carrier, _hello, _terms, client) => client.proven(carrier);
+        const use = (endsTls: TlsTerms | undefined) =>
+          mesh.swapServer(serverWith({ endsTls, protocol, mtls: "disable" }));
+        use(before);
+        app(mesh, () => ok());
+        const caller = new TextEnd();
+        const to = { address: "10.0.0.2", port: 8080 };
+        caller.attach(mesh.server.arrive(caller, { address: "198.51.100.7", to }));
+        if (before !== undefined) caller.send(Uint8Array.from(helloFor("shop.example.com")));
+        settle(mesh);
+        const isAnswered = (): boolean => {
+          caller.take();
+          caller.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n");
+          settle(mesh);
+          return caller.take() === ok();
+        };
+        expect(isAnswered()).toBe(true);
+        use(after);
+        settle(mesh);
+        expect(isAnswered()).toBe(isServed);
+        const told = isServed || protocol === "tcp" ? [] : [{ by: "tls_changed" }];
+        expect(mesh.server.refusals).toMatchObject(told);
+      });
+});

@@ -1,0 +1,99 @@
+// Containers of a host: who they are when they call its own services, and that nobody else is taken for one.
+import { expect, test } from "bun:test";
+import { TextEnd } from "../../../../test/support/base/text-stream.ts";
+import {
+  answering,
+  app,
+  GET,
+  ok,
+  settle,
+} from "../../../../test/support/http/http-conversation.ts";
+import {
+  endpoint,
+  MeshFixture,
+  SERVER_ID,
+  serverWith,
+  service,
+  VIP,
+  workload,
+} from "../../../../test/support/mesh/mesh-fixture.ts";
+import type { ContainerNames } from "../../../policy/lookup/container-networks.ts";
+import type { LocalWorkload } from "../../../policy/snapshot.ts";
+
+const APP = { address: "10.0.0.2", port: 8080 };
+const named = workload("named", {
+  selector: { is: "container", container: "jobs" },
+  outboundPort: 15103,
+});
+const jobs = workload("jobs", {
+  selector: { is: "network", network: "172.18.0.0/16" },
+  outboundPort: 15102,
+});
+
+/** What the app hears of its caller; empty: it hears nothing. `more`: beside the workload of a network. `meanwhile`: before the app is asked. */
+function toldOf(
+  address: string,
+  arrives: "as a container" | "as anybody",
+  more: readonly LocalWorkload[] = [],
+  meanwhile?: (mesh: MeshFixture) => void,
+): string {
+  const mesh = new MeshFixture();
+  const { workloads } = serverWith({ mtls: "strict" });
+  mesh.swapServer({ workloads: [...workloads, jobs, ...more] });
+  const heard: string[] = [];
+  app(mesh, (end) => {
+    heard.push(end.text);
+    return answering(() => ok())(end);
+  });
+  const caller = new TextEnd();
+  const [near, far] = mesh.server.network.accept(caller, { address });
+  if (arrives === "as a container") mesh.server.plane.acceptContainer(near, APP);
+  else mesh.server.plane.acceptInbound(near, APP);
+  caller.attach(far).send(GET);
+  if (meanwhile !== undefined) {
+    settle(mesh);
+    expect(heard).toEqual([]);
+    meanwhile(mesh);
+  }
+  settle(mesh);
+  return /^x-forwarded-client-cert: (.*)\r$/m.exec(heard.join(""))?.[1] ?? heard.join("");
+}
+
+test("a container calls as the workload of its network, else as the host; an address alone is no identity", () => {
+  expect(toldOf("172.18.0.5", "as a container")).toBe(
+    `By=${SERVER_ID};URI=spiffe://mesh/ns/default/sa/jobs`,
+  );
+  expect(toldOf("172.17.0.5", "as a container")).toContain("/ns/ironmesh-system/sa/host.");
+  expect(toldOf("172.18.0.5", "as anybody")).toBe("");
+});
+
+test("where a Workload names a container, a call waits until the runtime has told who calls", () => {
+  const told = (containers: ContainerNames["containers"], isLive = true) =>
+    toldOf("172.18.0.5", "as a container", [named], ({ server }) =>
+      server.plane.containers.hear({ containers, isLive }),
+    );
+  expect(told([["jobs", "172.18.0.5"]])).toContain("/ns/default/sa/named");
+  expect(told([["another", "172.18.0.5"]])).toContain("/ns/default/sa/jobs");
+  expect(told([], false)).toContain("/ns/default/sa/jobs");
+  const late = toldOf("172.17.0.5", "as a container", [named], (mesh) => mesh.clock.pass(2_000));
+  expect(late).toContain("/ns/ironmesh-system/sa/host.");
+});
+
+test("a container that calls a service of another host does not reach this host's port of the same number", () => {
+  const mesh = new MeshFixture({ localAddresses: [VIP] }); // as its route says
+  const ports = service().ports.map((one) => ({ ...one, port: APP.port }));
+  const far = endpoint(0, { id: "far", address: "10.0.0.1", port: 9000, mesh: undefined });
+  mesh.swapServer({ services: [service({ ports })], endpoints: [far] });
+  const own = app(
+    mesh,
+    answering(() => ok()),
+  );
+  const asked = new TextEnd();
+  mesh.client.network.listen(9000, (stream) => asked.attach(stream));
+  const caller = new TextEnd();
+  const [near, end] = mesh.server.network.accept(caller, { address: "172.17.0.5" });
+  mesh.server.plane.acceptContainer(near, { address: VIP, port: APP.port });
+  caller.attach(end).send(GET);
+  settle(mesh);
+  expect([own.length, asked.text.slice(0, 5)]).toEqual([0, "GET /"]);
+});

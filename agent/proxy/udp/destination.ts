@@ -1,0 +1,74 @@
+// Where datagrams were going, by the mesh's tables.
+import type { OriginalDestination, Stream } from "../../base/net/net.ts";
+import { reachedPort } from "../../policy/authz/clauses.ts";
+import { isVirtual } from "../../policy/match/address-block.ts";
+import { type Arrival, dialledBy, type Inbound } from "../context/arrival.ts";
+import { endpointPlan } from "../context/destination.ts";
+import type { ClientView, MeshView } from "../context/mesh-view.ts";
+import type { Plane } from "../context/proxy-context.ts";
+import type { Target } from "../upstream/http-upstream.ts";
+import { ALPN_DATAGRAMS } from "../upstream/mesh-alpn.ts";
+import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
+
+const LOOPBACK = "127.0.0.1";
+
+export interface UdpWay {
+  readonly cluster: UpstreamCluster;
+  /** The endpoint that was meant by its own address. */
+  readonly pinned: Target | undefined;
+  /** As logs name it. Absent: the service's own way. */
+  readonly route?: string;
+}
+
+/** Undefined: nobody declared that for UDP. */
+export function udpWayFor(
+  plane: Plane,
+  client: ClientView,
+  { address, port }: OriginalDestination,
+): UdpWay | undefined {
+  const { tables, snapshot } = client.mesh;
+  const at = tables.udpServiceAt(address, port);
+  const servicePort = at && snapshot.services[at.service]?.ports[at.portIndex];
+  if (at !== undefined && client.isBlindTo(at) && client.outboundPolicy === "registry_only")
+    return undefined;
+  if (servicePort !== undefined) {
+    const cluster = client.cluster(tables.clusterFor(client.workload, servicePort));
+    return cluster && { cluster, pinned: undefined };
+  }
+  const endpoint =
+    tables.udpEndpointAt(address, port) ?? localEndpoint(plane, client, address, port);
+  const plan = endpoint === undefined ? undefined : endpointPlan(client, endpoint, address);
+  return plan?.cluster && { cluster: plan.cluster, pinned: plan.pinned };
+}
+
+/** A declared port is guarded on every address of the host, also on one that no snapshot names. */
+function localEndpoint(
+  { deps }: Plane,
+  { mesh: { tables } }: ClientView,
+  address: string,
+  port: number,
+): number | undefined {
+  const isGuarded = !isVirtual(address) && tables.udpInboundAt(address, port) !== undefined;
+  return isGuarded && deps.isLocalAddress(address)
+    ? tables.udpEndpointAt(LOOPBACK, port)
+    : undefined;
+}
+
+/** Of a peer's session. */
+export const arrivalOf = ({ mesh }: Stream): Arrival & { readonly is: "mesh" } => ({
+  is: "mesh",
+  serverName: mesh?.serverName ?? "",
+  alpn: ALPN_DATAGRAMS,
+  at: mesh?.at,
+});
+
+/** As inboundFor() for connections. */
+export function udpInboundFor(view: MeshView, arrival: Arrival): Inbound | undefined {
+  const at =
+    arrival.is === "mesh"
+      ? view.tables.udpInboundByServerName(arrival.serverName)
+      : view.tables.udpInboundAt(arrival.address, arrival.port);
+  const workload = at && view.snapshot.workloads[at.workload];
+  if (at === undefined || workload === undefined) return undefined;
+  return { view, at, workload, reached: reachedPort(at.port, dialledBy(arrival), at.told) };
+}

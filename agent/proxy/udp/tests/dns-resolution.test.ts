@@ -1,0 +1,73 @@
+// Datagrams to a service whose endpoint is a host name.
+import { expect, test } from "bun:test";
+import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
+import {
+  captured,
+  MemoryCable,
+  MemoryDatagrams,
+} from "../../../../test/support/network/memory-datagrams.ts";
+import { EARLY_BYTES_MAX } from "../early-datagrams.ts";
+import { UDP_BOUNDS } from "../udp-context.ts";
+import { UdpPlane } from "../udp-plane.ts";
+
+const DNS = `
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: { name: dns }
+spec:
+  hosts: [dns.example]
+  resolution: DNS
+  ports: [{ number: 53, name: dns, protocol: UDP, targetPort: 5353 }]
+`;
+
+function start() {
+  const mesh = new DocumentMesh(DNS);
+  const cable = new MemoryCable(mesh.clock);
+  const datagrams = new MemoryDatagrams(cable, "10.0.0.1");
+  const udp = new UdpPlane({ meshPort: 15_008, bounds: UDP_BOUNDS }, mesh.client.plane, datagrams);
+  udp.swap();
+  const [service] =
+    mesh.client.plane.view?.snapshot.services.filter(({ host }) => host === "dns.example") ?? [];
+  const to = { address: service?.vip4 ?? "", port: 53 };
+  return {
+    say: (text: string) =>
+      udp.takeOutbound(captured({ address: "127.0.0.1", port: 5_000 }, to, text), 15_101, 0),
+    hear: (...places: string[]) =>
+      mesh.client.plane.hearNames([{ name: "dns.example", places, first: places[0] }]),
+    sent: () =>
+      cable.sent.map(({ path, bytes }) => [path.split(">")[1], new TextDecoder().decode(bytes)]),
+    dropped: () =>
+      mesh.client.count("ironmesh_udp_dropped_total", { reason: "no_healthy_upstream" }),
+    pass: (ms: number) => mesh.clock.pass(ms),
+    used: mesh.client.usedNames,
+  };
+}
+
+test("the first ones wait until the name is looked up", () => {
+  const { say, hear, sent, pass, used } = start();
+  say("a");
+  say("b");
+  pass(100);
+  expect([used, sent()]).toEqual([["dns.example"], []]);
+  hear("192.0.2.7");
+  pass(100);
+  say("c");
+  expect(sent()).toEqual(["a", "b", "c"].map((text) => ["192.0.2.7:5353", text]));
+});
+
+test("they do not wait for ever, nor any number, nor for a name without an address", () => {
+  const waiting = start();
+  waiting.say("a");
+  waiting.pass(UDP_BOUNDS.dialTimeoutMs + 100);
+  expect(waiting.dropped()).toBe(1);
+  waiting.hear("192.0.2.7");
+  waiting.pass(100);
+  expect(waiting.sent()).toEqual([]);
+  const many = start();
+  many.say("x".repeat(EARLY_BYTES_MAX));
+  many.say("y");
+  expect(many.dropped()).toBe(1);
+  many.hear();
+  many.pass(100);
+  expect([many.dropped(), many.sent()]).toEqual([2, []]);
+});

@@ -1,0 +1,80 @@
+// Fields of WorkloadEntries, and of a ServiceEntry's endpoints, which are the same: where connections go with each, and without it.
+import { expect, test } from "bun:test";
+import { TextEnd } from "../../../../test/support/base/text-stream.ts";
+import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
+
+const ADDRESSES = ["192.0.2.1", "192.0.2.2"] as const;
+const PORTS = [5000, 6000] as const;
+
+/** Where 40 connections of a caller in us/a go, as `1:5000` for port 5000 of the first address: each place that got more than one in ten. */
+function placesOf(
+  first: string,
+  how: "endpoints" | "WorkloadEntry",
+  nearest = "topology.istio.io/network",
+): string {
+  const [one, two] = [`{ address: ${ADDRESSES[0]}, labels: { app: out }${first} }`, ADDRESSES[1]];
+  const second = `{ address: ${two}, labels: { app: out }, locality: eu/b, network: far }`;
+  const entries = [one, second].map(
+    (spec, i) => `---
+apiVersion: networking.istio.io/v1
+kind: WorkloadEntry
+metadata: { name: out-${i} }
+spec: ${spec}
+`,
+  );
+  const found =
+    how === "endpoints"
+      ? `endpoints: [${one}, ${second}]`
+      : "workloadSelector: { labels: { app: out } }";
+  const mesh = new DocumentMesh(
+    `apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: { name: out }
+spec:
+  hosts: [out.example]
+  resolution: STATIC
+  ports: [{ number: 5000, name: tcp, protocol: TCP }]
+  ${found}
+---
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: { name: out }
+spec:
+  host: out.example
+  trafficPolicy:
+    outlierDetection: {}
+    loadBalancer: { simple: ROUND_ROBIN, localityLbSetting: { failoverPriority: [${nearest}] } }
+${how === "endpoints" ? "" : entries.join("")}`,
+    { callerLabels: "app: client, istio-locality: us.a, topology.istio.io/network: near" },
+  );
+  const seen = new Map<string, number>();
+  for (const [i, address] of ADDRESSES.entries())
+    for (const port of PORTS)
+      mesh.fabric.host(address).listen(port, (stream) => {
+        new TextEnd().attach(stream);
+        seen.set(`${i + 1}:${port}`, (seen.get(`${i + 1}:${port}`) ?? 0) + 1);
+      });
+  for (let i = 0; i < 40; i++) {
+    mesh.dial("out.example", 5000).send("hello");
+    mesh.clock.pass(5);
+  }
+  return [...seen]
+    .filter(([, count]) => count > 4)
+    .map(([place]) => place)
+    .sort()
+    .join(" ");
+}
+
+for (const how of ["endpoints", "WorkloadEntry"] as const)
+  test(`${how}: ports, weight, locality and network decide where connections go`, () => {
+    for (const [first, expected] of [
+      ["", "1:5000 2:5000"],
+      [", ports: { tcp: 6000 }", "1:6000 2:5000"],
+      [", weight: 50", "1:5000"],
+      [", network: near", "1:5000"],
+    ] as const)
+      expect([first, placesOf(first, how)]).toEqual([first, expected]);
+    const region = "topology.kubernetes.io/region";
+    expect(placesOf("", how, region)).toBe("1:5000 2:5000");
+    expect(placesOf(", locality: us/a", how, region)).toBe("1:5000");
+  });

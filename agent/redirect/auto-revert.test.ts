@@ -1,0 +1,89 @@
+// The switch's decisions, on a host whose commands do nothing. test/e2e/hosts/confirm-within.test.ts has real rules.
+import { afterEach, beforeEach, expect, test } from "bun:test";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import type { Runner } from "../os/process/exec.ts";
+import { RedirectCommand, type RedirectCommandDeps } from "./auto-revert.ts";
+import { arm } from "./undo-arming.ts";
+import {
+  deleteRecord,
+  move,
+  noteOptions,
+  optionsInForce,
+  type RuleOptions,
+  readRecords,
+  writeRecord,
+} from "./undo-records.ts";
+
+const GOOD: RuleOptions = {
+  ...{ backend: "nft", mode: "declared", resolvers: [] },
+  exclusions: { uids: [], cidrs: [], ports: [] },
+};
+const uid = process.getuid?.() ?? 0;
+let stateDir: string;
+beforeEach(() => {
+  stateDir = mkdtempSync(join(tmpdir(), "ironmesh-undo-"));
+});
+afterEach(() => rmSync(stateDir, { recursive: true }));
+
+/** Its watchdog only takes the record. */
+const runner = {
+  run: async ([program]: string[]) => ({
+    code: 0,
+    stdout: program === "nft" ? "" : "[]",
+    stderr: "",
+  }),
+  detach: () => {
+    for (const one of readRecords(stateDir)) if (one.state === "asked") move(one, "armed");
+  },
+} as unknown as Runner;
+
+const command = (deps: Partial<RedirectCommandDeps>) =>
+  new RedirectCommand(
+    {
+      ...{ ...GOOD, agentUid: uid || 777, hasIpv6: false, sshPorts: [22] },
+      ...{ hostListenerPort: 15001, inboundPort: 15006, containerPort: 15007 },
+      ...{ meshPort: 15008, dnsPort: 15053, guardPipe: join(stateDir, "guard") },
+    },
+    {
+      ...{ runner, say() {}, loadSnapshot: async () => undefined },
+      owners: { uidOf: () => 1234, sliceOf: () => ({ is: "absent" }), bridges: () => [] },
+      ...deps,
+    },
+  );
+
+test("a trial on damaged rules is refused, because its undo would open closed ports", async () => {
+  const golden = new URL("../../test/golden/canary/snapshot.json", import.meta.url);
+  const { snapshot } = JSON.parse(readFileSync(golden, "utf8"));
+  noteOptions({ stateDir, uid }, GOOD);
+  const trial = command({ confirmWithinMs: 60_000, loadSnapshot: async () => snapshot });
+  expect(await trial.run("apply")).toMatchObject({
+    reason: expect.stringContaining("an undo would remove them all"),
+  });
+  expect(readRecords(stateDir)).toEqual([]);
+});
+
+test("the undo of a step never removes the rules of earlier steps", async () => {
+  const how = { withinMs: 0, isByUnit: false };
+  writeRecord({ stateDir, uid }, "step", {}, how);
+  const said: string[] = [];
+  const say = (line: string): void => {
+    said.push(line);
+    for (const one of readRecords(stateDir)) deleteRecord(one);
+  };
+  await command({ say }).run("watchdog");
+  expect(said).toEqual([expect.stringContaining("retrying: this host has no configuration")]);
+});
+
+test("a second undone trial does not bring back the options of the first", async () => {
+  const first: RuleOptions = { ...GOOD, mode: "all" };
+  const second = { ...first, exclusions: { ...GOOD.exclusions, uids: [5] } };
+  for (const tried of [first, second]) {
+    const order = { tried, back: GOOD };
+    const armed = await arm({ stateDir, uid, kind: "redirect", order, withinMs: 60_000 }, runner);
+    if (!armed.ok) throw new Error(armed.error);
+    move(armed.value, "undone");
+  }
+  expect([first, second].map((one) => optionsInForce(stateDir, one))).toEqual([GOOD, GOOD]);
+});

@@ -1,0 +1,228 @@
+// `meshctl redirect` with its dead-man's switch: apply --confirm-within, confirm, undo, and the watchdog. An undo reads local files only: the
+// stored snapshot, which never holds an unconfirmed step, and the record (agent/redirect/undo-records.ts).
+import { dirname } from "node:path";
+import { type RedirectOutcome, type RedirectToolDeps, runRedirect } from "./command.ts";
+import { isRemoved } from "./guard/removal.ts";
+import { changeAlone } from "./lock.ts";
+import { holderPlaceOf, type RedirectSettings, WITHHELD } from "./redirect-input.ts";
+import { arm, pendingText } from "./undo-arming.ts";
+import {
+  deleteRecord,
+  isPending,
+  isWithheld,
+  leftMs,
+  move,
+  notedOptions,
+  noteOptions,
+  optionsInForce,
+  type RuleOptions,
+  readRecords,
+  reread,
+  ruleOptionsOf,
+  type UndoRecord,
+} from "./undo-records.ts";
+
+const LOOK_EVERY_MS = 200;
+const RETRY_MS = 1_000;
+/** After this many failures to restore the earlier rules, the undo of a `redirect apply` removes all rules. */
+const RESTORES_MAX = 3;
+const NO_WAY_BACK =
+  "this host's rules differ from their last plan, so an undo would remove them all and open the ports that policies close; nothing was changed. Repair them with `meshctl redirect apply`, or run `meshctl redirect remove` first";
+
+type Verb = "plan" | "apply" | "status" | "remove" | "confirm" | "undo" | "watchdog";
+
+export interface RedirectCommandDeps extends RedirectToolDeps {
+  /** For `apply`: it is undone after this time unless it is confirmed. */
+  readonly confirmWithinMs?: number | undefined;
+  /** Progress of the watchdog. */
+  say(line: string): void;
+}
+
+const done = (text: string): RedirectOutcome => ({ is: "done", text });
+const failed = (reason: string): RedirectOutcome => ({ is: "failed", reason });
+const wait = (ms: number): Promise<void> => new Promise((resolve) => setTimeout(resolve, ms));
+
+export class RedirectCommand {
+  readonly #settings: RedirectSettings;
+  readonly #deps: RedirectCommandDeps;
+  readonly #stateDir: string;
+
+  constructor(settings: RedirectSettings, deps: RedirectCommandDeps) {
+    this.#settings = settings;
+    this.#deps = deps;
+    this.#stateDir = dirname(settings.guardPipe);
+  }
+
+  async run(verb: Verb): Promise<RedirectOutcome> {
+    if (verb === "watchdog") return await this.#watch();
+    if (verb === "confirm") return this.#confirm();
+    if (verb === "undo") return await this.#undoNow();
+    if (verb === "apply") return await this.#alone(() => this.#apply());
+    if (verb === "remove") return await this.#alone(() => this.#remove());
+    if (verb === "status" && isWithheld(this.#stateDir))
+      return { is: "differences", lines: [WITHHELD] };
+    return await runRedirect(verb, optionsInForce(this.#stateDir, this.#settings), this.#deps);
+  }
+
+  #alone(change: () => Promise<RedirectOutcome>): Promise<RedirectOutcome> {
+    return changeAlone(holderPlaceOf(this.#settings), change);
+  }
+
+  get #pending(): UndoRecord | undefined {
+    return readRecords(this.#stateDir).find(isPending);
+  }
+
+  #remove(): Promise<RedirectOutcome> {
+    // A later undo would bring rules back.
+    for (const record of readRecords(this.#stateDir)) if (isPending(record)) deleteRecord(record);
+    return runRedirect("remove", this.#settings, this.#deps);
+  }
+
+  async #apply(): Promise<RedirectOutcome> {
+    const { isBoot, confirmWithinMs } = this.#deps;
+    const pending = this.#pending;
+    if (isBoot === true) return await this.#boot(pending);
+    if (pending !== undefined) return failed(pendingText(pending));
+    if (confirmWithinMs !== undefined) return await this.#applyOnTrial(confirmWithinMs);
+    for (const old of readRecords(this.#stateDir)) if (old.kind === "redirect") deleteRecord(old);
+    return await this.#applyWith(this.#settings);
+  }
+
+  /** A boot undoes a pending change. The kernel may still hold its rules, because the boot's unit can be restarted by hand. */
+  async #boot(pending: UndoRecord | undefined): Promise<RedirectOutcome> {
+    if (pending !== undefined) move(pending, "undone");
+    if (!isWithheld(this.#stateDir))
+      return await this.#applyWith(optionsInForce(this.#stateDir, this.#settings));
+    if (pending === undefined) return done(WITHHELD);
+    const removed = await runRedirect("remove", this.#settings, this.#deps);
+    return removed.is === "done" ? done(WITHHELD) : removed;
+  }
+
+  async #applyWith(options: RuleOptions): Promise<RedirectOutcome> {
+    const settings = { ...this.#settings, ...ruleOptionsOf(options) };
+    const outcome = await runRedirect("apply", settings, this.#deps);
+    if (outcome.is === "done") noteOptions(this.#place, options);
+    return outcome;
+  }
+
+  get #place() {
+    return { stateDir: this.#stateDir, uid: this.#settings.agentUid };
+  }
+
+  #statusWith(options: RuleOptions): Promise<RedirectOutcome> {
+    return runRedirect("status", { ...this.#settings, ...ruleOptionsOf(options) }, this.#deps);
+  }
+
+  /** The options of the rules in the kernel. Undefined: the host has no rules. */
+  async #formerOptions(): Promise<RuleOptions | "damaged" | undefined> {
+    const noted = notedOptions(this.#stateDir);
+    if (noted === undefined || (await this.#statusWith(noted)).is === "done") return noted;
+    const hasNoRules = isRemoved(holderPlaceOf(this.#settings)) || isWithheld(this.#stateDir);
+    return hasNoRules ? undefined : "damaged";
+  }
+
+  async #applyOnTrial(withinMs: number): Promise<RedirectOutcome> {
+    const tried = ruleOptionsOf(this.#settings);
+    const now = await this.#statusWith(tried);
+    if (now.is === "failed") return now;
+    if (now.is === "done")
+      return done("the host was as planned already, so there is nothing to confirm");
+    const back = await this.#formerOptions();
+    if (back === "damaged") return failed(NO_WAY_BACK);
+    const arming = { ...this.#place, kind: "redirect", order: { tried, back }, withinMs } as const;
+    const armed = await arm(arming, this.#deps.runner);
+    if (!armed.ok) return failed(`${armed.error}; nothing was changed`);
+    const outcome = await this.#applyWith(tried);
+    const isLate = reread(this.#stateDir, armed.value)?.state !== "armed";
+    if (outcome.is !== "done" || isLate) {
+      const undoing = move(armed.value, "undoing");
+      const restored = await this.#restore(armed.value, 0);
+      if (undoing !== undefined && restored.is === "done") move(undoing, "undone");
+      return isLate ? failed("the time ran out while the rules were applied: allow more") : outcome;
+    }
+    const seconds = Math.floor(leftMs(armed.value) / 1_000);
+    const undo = back === undefined ? "removes all rules of the mesh" : "restores the former rules";
+    return done(
+      [
+        outcome.text,
+        `In ${seconds} s, or at a reboot, this host ${undo}.`,
+        "To keep the new rules, open a NEW connection to this host and run: meshctl redirect confirm",
+      ].join("\n"),
+    );
+  }
+
+  #confirm(): RedirectOutcome {
+    const pending = this.#pending;
+    if (pending?.state === "armed" && leftMs(pending) > 0 && move(pending, "kept") !== undefined)
+      return done(
+        pending.kind === "step"
+          ? `confirmed, but the server undoes the step unless this host's agent reaches it within ${Math.floor(leftMs(pending) / 1_000)} s: see \`meshctl adopt --status\``
+          : "confirmed: the change stays",
+      );
+    const last = readRecords(this.#stateDir).toSorted((a, b) => a.dueMs - b.dueMs);
+    const state = (pending ?? last.at(-1))?.state;
+    if (state === "kept") return done("the change was confirmed already");
+    return failed(
+      state === undefined
+        ? "no change waits for a confirmation"
+        : "too late: the change is already undone; apply it again",
+    );
+  }
+
+  async #undoNow(): Promise<RedirectOutcome> {
+    const pending = this.#pending;
+    const undoing = pending && move(pending, "undoing");
+    if (undoing === undefined) return failed("no change waits for a confirmation");
+    const restored = await this.#undo(undoing, 0);
+    return restored.is === "done" ? done("undone") : restored;
+  }
+
+  /** Returns when no change is pending. Retries a failed undo until the kernel has accepted it. */
+  async #watch(): Promise<RedirectOutcome> {
+    let failures = 0;
+    for (let record = this.#pending; record !== undefined; record = this.#pending) {
+      if (record.state === "undoing") {
+        const outcome = await this.#undo(record, failures).catch((cause) => failed(String(cause)));
+        failures = outcome.is === "failed" ? failures + 1 : 0;
+        if (outcome.is !== "failed") this.#deps.say("the unconfirmed change is undone");
+        else {
+          this.#deps.say(`failed to undo the unconfirmed change, retrying: ${outcome.reason}`);
+          await wait(RETRY_MS);
+        }
+      } else if (leftMs(record) === 0 || hasEnded(record.pid)) move(record, "undoing");
+      else if (record.state === "asked") move(record, "armed");
+      else await wait(Math.min(LOOK_EVERY_MS, leftMs(record)));
+    }
+    return done("no change is pending");
+  }
+
+  #undo(record: UndoRecord, failures: number): Promise<RedirectOutcome> {
+    return this.#alone(async () => {
+      // Another process may have finished it while this one waited for the lock.
+      if (reread(this.#stateDir, record)?.state !== "undoing") return done("");
+      const outcome = await this.#restore(record, failures);
+      if (outcome.is === "done") move(record, "undone");
+      return outcome;
+    });
+  }
+
+  async #restore({ kind, back }: UndoRecord, failures: number): Promise<RedirectOutcome> {
+    if (kind === "step" && isRemoved(holderPlaceOf(this.#settings))) return done("");
+    // The rules also enforce the policies of earlier steps, so the undo of a step never removes them.
+    if (kind === "step")
+      return await this.#applyWith(back ?? notedOptions(this.#stateDir) ?? this.#settings);
+    if (back !== undefined && failures < RESTORES_MAX) return await this.#applyWith(back);
+    if (back !== undefined) this.#deps.say("cannot restore the former rules; removing all rules");
+    return await runRedirect("remove", this.#settings, this.#deps);
+  }
+}
+
+function hasEnded(pid: number | undefined): boolean {
+  if (pid === undefined) return false;
+  try {
+    process.kill(pid, 0);
+    return false;
+  } catch {
+    return true; // EPERM too: another user's process has the number now
+  }
+}

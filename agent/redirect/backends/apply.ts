@@ -1,0 +1,205 @@
+// The redirect on this host: applied whole, compared, removed whole. Nothing here decides what it should be: agent/redirect/plan/plan.ts does.
+import { err, ok, type Result } from "../../base/result.ts";
+import { showCallers } from "../../os/host/fwmark-accept.ts";
+import type { Runner } from "../../os/process/exec.ts";
+import { failure } from "../../os/process/exec-error.ts";
+import type { AddressPort } from "../plan/input.ts";
+import { withoutHolds } from "../plan/nfqueue.ts";
+import type { RedirectPlan } from "../plan/plan.ts";
+import { forgetDevices, routeDevices } from "./device-routes.ts";
+import { restoreSets } from "./ipset.ts";
+import { endpointElement, iptablesText, setName } from "./iptables.ts";
+import { applyIptables, iptablesDifferences, removeIptables } from "./iptables-kernel.ts";
+import { NFT_TABLE, nftChains, nftElement, nftSet, nftText } from "./nft.ts";
+import { applyNft, nftDifferences, removeNft } from "./nft-kernel.ts";
+import { addQueueRule } from "./queue-rule.ts";
+import { kernelRoutes, leadRoutes, plannedRoutes } from "./routes.ts";
+
+/** What is applied already, whoever asks: root and the agent's user may use different programs. Otherwise iptables where the
+ *  host has it (with ipset) and this user may use it, since that is what its people look at; else nft. */
+export async function chooseBackend(
+  runner: Runner,
+): Promise<Result<RedirectPlan["backend"], string>> {
+  // Not the table's rules, which can take many seconds to list (nft-outline.ts).
+  const tables = await runner.run(["nft", "list", "tables"]);
+  if (tables.stdout.split("\n").includes(`table ${NFT_TABLE}`)) return ok("nft");
+  const iptables = await firstFailure([["iptables-save"], ["ipset", "list", "-n"]], runner);
+  if (iptables === undefined) return ok("iptables");
+  const nft = await firstFailure([["nft", "list", "tables"]], runner);
+  if (nft === undefined) return ok("nft");
+  return err(
+    isNotHere(iptables) && isNotHere(nft)
+      ? "the redirect needs iptables and ipset, or nft, and this host has neither: install them (Debian: apt-get install iptables ipset)"
+      : isNotHere(iptables)
+        ? nft
+        : iptables,
+  );
+}
+
+async function firstFailure(
+  commands: readonly (readonly string[])[],
+  runner: Runner,
+): Promise<string | undefined> {
+  for (const argv of commands) {
+    const ran = await runner.run(argv);
+    if (ran.code !== 0) return failure(argv, ran);
+  }
+  return undefined;
+}
+
+export interface Applied {
+  /** False when the host already was as planned. */
+  readonly changed: boolean;
+  /** A limit of this host, as a sentence for its operator. */
+  readonly weakness?: string | undefined;
+}
+
+/** After an error the host is as it was before. */
+export async function applyRedirect(
+  plan: RedirectPlan,
+  runner: Runner,
+): Promise<Result<Applied, string>> {
+  const cookies = await runner.run(["cat", "/proc/sys/net/ipv4/tcp_syncookies"]);
+  // A cookie belongs to no socket, so the guard could not tell our listeners' answers from a stranger's.
+  if (cookies.stdout.trim() === "2") {
+    return err(
+      "this host answers every connection by a SYN cookie, which hides whose answer it is: set net.ipv4.tcp_syncookies to 1 (sysctl -w) and apply again",
+    );
+  }
+  const routesBefore = await kernelRoutes(runner);
+  if (!routesBefore.ok) return routesBefore;
+  // Routes first: a virtual IP that has a rule but no route is refused by the kernel, one with a route only by its port.
+  const routes = await leadRoutes(plannedRoutes(plan), runner, routesBefore);
+  const rules = routes.ok ? await applyRules(plan, runner) : routes;
+  if (routes.ok && rules.ok) {
+    const devices = routeDevices(plan.families, runner);
+    const weakness = await showCallers(runner);
+    await devices;
+    return ok({ changed: routes.value || rules.value, ...(weakness ? { weakness } : {}) });
+  }
+  const error = `${rules.ok ? "" : rules.error}${sliceHint(plan)}`;
+  const back = await leadRoutes(routesBefore.value.lines, runner);
+  return err(
+    back.ok ? error : `${error}; and the routes before it could not be restored: ${back.error}`,
+  );
+}
+
+/** What this plan is for a kernel that cannot hold packets. */
+const unheld = (plan: RedirectPlan): RedirectPlan => ({
+  ...plan,
+  chains: withoutHolds(plan.chains),
+});
+
+/** The kernel has no such rule, or may have none: iptables names the extension or the chain, old versions of either program name nothing. */
+const isAboutHolds = (error: string): boolean =>
+  /queue num|NFQUEUE|_HELD|process rule: (No such file|Operation not supp)|line \d+ failed/.test(
+    error,
+  );
+
+/** Where nft could not. */
+function holdByTarget(plan: RedirectPlan): void {
+  const [line = ""] = nftChains(plan).find(({ name }) => name === "held")?.lines ?? [];
+  const [, comment = ""] = /comment "(.*)"$/.exec(line) ?? [];
+  addQueueRule(NFT_TABLE.replace("inet ", ""), "held", comment);
+}
+
+async function applyRules(plan: RedirectPlan, runner: Runner): Promise<Result<boolean, string>> {
+  const whole = await leadRules(plan, runner);
+  if (whole.ok || !isAboutHolds(whole.error)) return whole;
+  const rest = await leadRules(unheld(plan), runner);
+  if (rest.ok && plan.backend === "nft") holdByTarget(plan);
+  return rest;
+}
+
+async function leadRules(plan: RedirectPlan, runner: Runner): Promise<Result<boolean, string>> {
+  const isNft = plan.backend === "nft";
+  const rules = isNft ? await applyNft(plan, runner) : await applyIptables(plan, runner);
+  if (!rules.ok || !rules.value) return rules;
+  // The host may have changed from one program to the other: what the other one holds of ours would redirect twice.
+  const other = isNft ? await removeIptables(runner) : await removeNft(runner);
+  if (other.ok || isNotHere(other.error)) return rules;
+  const back = isNft ? await removeNft(runner) : await removeIptables(runner);
+  return back.ok ? other : err(`${other.error}; ${back.error}`);
+}
+
+const isNotHere = (error: string): boolean => error.includes("which is not here");
+
+/** The kernel says no more than "invalid argument" when a rule names a cgroup that does not exist. */
+function sliceHint(plan: RedirectPlan): string {
+  const slices = plan.chains
+    .flatMap((chain) => chain.rules.flatMap((rule) => rule.matches))
+    .flatMap((match) =>
+      match.is === "owner" && match.owner.is === "slice" ? [match.owner.slice] : [],
+    );
+  return slices.length === 0
+    ? ""
+    : `; a rule cannot wait for a slice that is not there: check that ${slices.join(", ")} runs (systemctl start), or pin the workload by its user`;
+}
+
+/** Takes away everything of ours, by whichever program it was put there. */
+export async function removeRedirect(runner: Runner): Promise<Result<void, string>> {
+  const problems: string[] = [];
+  const iptables = await removeIptables(runner);
+  if (!iptables.ok && !isNotHere(iptables.error)) problems.push(iptables.error);
+  const nft = await removeNft(runner);
+  if (!nft.ok && !isNotHere(nft.error)) problems.push(nft.error);
+  await forgetDevices(runner);
+  const routes = await leadRoutes([], runner);
+  if (!routes.ok) problems.push(routes.error);
+  return problems.length === 0 ? ok(undefined) : err(problems.join("; "));
+}
+
+/** What the host lacks or has too much of, one sentence each; none: it is as planned. */
+export async function redirectStatus(
+  plan: RedirectPlan,
+  runner: Runner,
+): Promise<Result<string[], string>> {
+  const compare = plan.backend === "nft" ? nftDifferences : iptablesDifferences;
+  const whole = await compare(plan, runner);
+  if (!whole.ok) return whole;
+  const rest = whole.value.length === 0 ? whole : await compare(unheld(plan), runner);
+  const rules = rest.ok && rest.value.length < whole.value.length ? rest : whole;
+  const routes = await kernelRoutes(runner);
+  if (!routes.ok) return routes;
+  const planned = plannedRoutes(plan);
+  const { lines } = routes.value;
+  return ok([
+    ...rules.value,
+    ...planned.filter((line) => !lines.includes(line)).map((line) => `${line} is missing`),
+    ...lines.filter((line) => !planned.includes(line)).map((line) => `${line} is not planned`),
+  ]);
+}
+
+/** The plan as text, for `meshctl redirect plan`. */
+export function describePlan(plan: RedirectPlan): string {
+  const routes = plannedRoutes(plan).map((line) => `# ${line}`);
+  return `${plan.backend === "nft" ? nftText(plan) : iptablesText(plan)}\n${routes.join("\n")}\n`;
+}
+
+/** Endpoints that came and went, one kernel element each; rules and other elements are not touched. */
+export async function updateEndpoints(
+  backend: RedirectPlan["backend"],
+  changes: { readonly add: readonly AddressPort[]; readonly remove: readonly AddressPort[] },
+  runner: Runner,
+): Promise<Result<void, string>> {
+  if (changes.add.length + changes.remove.length === 0) return ok(undefined);
+  if (backend === "iptables") {
+    const line = (verb: string, endpoint: AddressPort): string =>
+      `${verb} ${setName("endpoints", endpoint[0].includes(":") ? "ip6" : "ip")} ${endpointElement(endpoint)}`;
+    const done = await restoreSets(
+      [...changes.add.map((e) => line("add", e)), ...changes.remove.map((e) => line("del", e))],
+      runner,
+    );
+    return done.ok ? ok(undefined) : done;
+  }
+  const line = (verb: string, [address, port, protocol = "tcp"]: AddressPort): string =>
+    `${verb} element ${NFT_TABLE} ${nftSet("endpoints", address.includes(":") ? "ip6" : "ip")} { ${nftElement(address, protocol, port)} }`;
+  // nft refuses to delete what is not there, so it is added first.
+  const text = [
+    ...changes.add.map((e) => line("add", e)),
+    ...changes.remove.flatMap((e) => [line("add", e), line("delete", e)]),
+  ];
+  const argv = ["nft", "-f", "-"];
+  const ran = await runner.run(argv, `${text.join("\n")}\n`);
+  return ran.code === 0 ? ok(undefined) : err(failure(argv, ran));
+}

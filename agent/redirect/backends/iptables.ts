@@ -1,0 +1,284 @@
+// The plan in iptables' words (iptables(8), iptables-extensions(8)), for iptables-restore --noflush, one text per family.
+import { isIpv6Text } from "../../base/net/ip-text.ts";
+import { slicePath } from "../../os/host/slice.ts";
+import type { AddressPort, Owner } from "../plan/input.ts";
+import type { RedirectPlan } from "../plan/plan.ts";
+import {
+  CALLERS_MAX,
+  CALLERS_SECONDS,
+  type Chain,
+  type Family,
+  familyOf,
+  HOLD_QUEUE,
+  hex,
+  LOOPBACK,
+  type Match,
+  type MemoryName,
+  memoriesOf,
+  type PortRange,
+  type Rule,
+  type SetName,
+  type Verdict,
+} from "../plan/rules.ts";
+import { comment } from "../plan/stamp.ts";
+
+export const CHAIN_PREFIX = "IRONMESH_";
+export const chainName = (name: string): string => `${CHAIN_PREFIX}${name.toUpperCase()}`;
+export const setName = (set: SetName, family: Family): string => `ironmesh_${set}_${family}`;
+export const TABLES = ["raw", "mangle", "nat", "filter"] as const;
+const memorySet = (set: MemoryName, family: Family): string => `ironmesh_${set}_${family}`;
+export type Table = (typeof TABLES)[number];
+const HOOKS = {
+  output: "OUTPUT",
+  prerouting: "PREROUTING",
+  input: "INPUT",
+  postrouting: "POSTROUTING",
+} as const;
+
+/** How many ports one multiport match takes; a range counts twice. */
+const MULTIPORT_SLOTS = 15;
+
+/** What one table of one family should hold of ours. Lines are without `-A CHAIN`. */
+export interface TableText {
+  readonly table: Table;
+  readonly chains: readonly { readonly name: string; readonly lines: readonly string[] }[];
+  readonly jumps: readonly { readonly from: string; readonly line: string }[];
+}
+
+export function tablesOf(plan: RedirectPlan, family: Family): TableText[] {
+  return TABLES.flatMap((table) => {
+    const chains = plan.chains.filter((chain) => chain.table === table);
+    if (chains.length === 0) return [];
+    return [
+      {
+        table,
+        chains: chains.map((chain) => ({
+          name: chainName(chain.name),
+          lines: chainLines(chain, family),
+        })),
+        jumps: chains.flatMap((chain) => jumpOf(chain, family)),
+      },
+    ];
+  });
+}
+
+function jumpOf(chain: Chain, family: Family): { from: string; line: string }[] {
+  if (chain.entry === undefined) return [];
+  const rule: Rule = {
+    matches: chain.entry.matches,
+    verdict: { is: "call", chain: chain.name },
+    why: "",
+  };
+  return ruleLines(rule, family).map((line) => ({
+    from: HOOKS[chain.entry?.hook ?? "output"],
+    line,
+  }));
+}
+
+const chainLines = (chain: Chain, family: Family): string[] =>
+  chain.rules
+    .filter((rule) => (familyOf(rule) ?? family) === family)
+    .flatMap((rule) => ruleLines(rule, family));
+
+function ruleLines(rule: Rule, family: Family): string[] {
+  return splitPorts(rule.matches).map((matches) => {
+    const words = [
+      ...matches.map((match) => matchText(match, family)),
+      verdictText(rule.verdict, family),
+    ].filter((word) => word !== "");
+    const text = words.join(" ");
+    const at = words.length - 1;
+    const why = `-m comment --comment "${comment(`${text}${rule.meaning ?? ""}`, rule.why)}"`;
+    return [...words.slice(0, at), why, words[at]].join(" ");
+  });
+}
+
+/** One rule becomes several when it lists more ports than a multiport match takes. */
+function splitPorts(matches: readonly Match[]): (readonly Match[])[] {
+  const i = matches.findIndex((match) => match.is === "to_ports" || match.is === "from_ports");
+  const match = matches[i];
+  if (match === undefined || !("ports" in match)) return [matches];
+  return chunksOf(match.ports).map((ports) => matches.with(i, { is: match.is, ports }));
+}
+
+function chunksOf(ports: readonly PortRange[]): PortRange[][] {
+  const chunks: PortRange[][] = [];
+  let room = 0;
+  for (const range of ports) {
+    const slots = range[0] === range[1] ? 1 : 2;
+    if (room < slots) {
+      chunks.push([]);
+      room = MULTIPORT_SLOTS;
+    }
+    chunks.at(-1)?.push(range);
+    room -= slots;
+  }
+  return chunks;
+}
+
+function matchText(match: Match, family: Family): string {
+  switch (match.is) {
+    case "protocol":
+      return `-p ${match.protocol}`;
+    case "syn":
+      return "-m tcp --tcp-flags FIN,SYN,RST,ACK SYN";
+    case "opens":
+      return "-m tcp --tcp-flags SYN,ACK SYN";
+    case "synack":
+      return "-m tcp --tcp-flags FIN,SYN,RST,ACK SYN,ACK";
+    case "forgotten":
+      return "-m tcp --tcp-flags SYN,RST NONE -m conntrack --ctstate INVALID,NEW";
+    case "handshake":
+      return "-m tcp --tcp-flags FIN,SYN,RST SYN";
+    case "owner":
+      return ownerMatch(match.owner);
+    case "socket_of_another":
+      return `-m owner --socket-exists ! --uid-owner ${match.uid}`;
+    case "to":
+      return `-d ${match.cidr}`;
+    case "to_local":
+      return "-m addrtype --dst-type LOCAL";
+    case "to_ports":
+      return portsText("d", match.ports);
+    case "from_ports":
+      return portsText("s", match.ports);
+    case "led_to":
+      return `-m conntrack --ctreplsrc ${LOOPBACK[family]} --ctreplsrcport ${match.range.join(":")}`;
+    case "in_set":
+      return `-m set --match-set ${setName(match.set, family)} ${match.side === "from" ? "src,src" : "dst,dst"}`;
+    case "from_remembered":
+      return `-m set --match-set ${memorySet(match.set, family)} src`;
+    case "out_loopback":
+      return "-o lo";
+    case "in_loopback":
+      return "-i lo";
+    case "not_in_loopback":
+      return "! -i lo";
+    case "in_interface":
+      return `-i ${match.name}`;
+    case "comes_back":
+      return "-m rpfilter";
+    case "marked":
+      return `-m mark --mark ${hex(match.mark)}${match.mask === undefined ? "" : `/${hex(match.mask)}`}`;
+    case "connection_marked":
+      return `-m connmark --mark ${hex(match.mark)}`;
+    case "new":
+      return "-m conntrack --ctstate NEW";
+    case "reply":
+      return "-m conntrack --ctdir REPLY";
+    case "asks":
+      return "-m conntrack --ctdir ORIGINAL";
+    case "transparent_socket":
+      return "-m socket --transparent";
+    case "bound_socket":
+      return "-m socket"; // which ignores others
+  }
+}
+
+function ownerMatch(owner: Owner): string {
+  if (owner.is === "slice") return `-m cgroup --path ${slicePath(owner.slice)}`;
+  if (owner.is === "cgroup") return `-m cgroup --path ${owner.path}`;
+  if (owner.is === "class") return `-m cgroup --cgroup ${owner.classId}`;
+  return owner.is === "uid"
+    ? `-m owner --uid-owner ${owner.uid}`
+    : `-m owner --gid-owner ${owner.gid}`;
+}
+
+function portsText(side: "s" | "d", ports: readonly PortRange[]): string {
+  const text = ports
+    .map(([first, last]) => (first === last ? `${first}` : `${first}:${last}`))
+    .join(",");
+  return `-m multiport --${side}ports ${text}`;
+}
+
+function verdictText(verdict: Verdict, family: Family): string {
+  switch (verdict.is) {
+    case "return":
+      return "-j RETURN";
+    case "redirect":
+      return `-j REDIRECT --to-ports ${verdict.port}`;
+    case "call":
+      return `-j ${chainName(verdict.chain)}`;
+    case "mark":
+      return `-j MARK --set-xmark ${hex(verdict.mark)}/0xffffffff`;
+    case "zone":
+      return `-j CT --zone${verdict.direction === undefined ? "" : "-orig"} ${verdict.zone}`;
+    case "mark_connection":
+      return `-j CONNMARK --set-xmark ${hex(verdict.mark)}/0xffffffff`;
+    case "save_mark":
+      return "-j CONNMARK --save-mark";
+    case "accept":
+      return "-j ACCEPT";
+    case "masquerade":
+      return "-j MASQUERADE";
+    case "keep_source":
+    case "keep_destination":
+      return "-j ACCEPT"; // ends the table's chain
+    case "tproxy":
+      return `-j TPROXY --on-port ${verdict.port} --on-ip ${family === "ip" ? "127.0.0.1" : "::1"} --tproxy-mark 0x0/0x0`;
+    case "remember":
+      return `-j SET --add-set ${setName("callers", family)} ${verdict.side === "from" ? "src,src" : "dst,dst"} --exist`;
+    case "learn":
+      return `-j SET --add-set ${memorySet(verdict.set, family)} src --exist`;
+    case "forget":
+      return `-j SET --del-set ${memorySet(verdict.set, family)} src`;
+    case "drop":
+      return "-j DROP";
+    case "reset":
+      return "-j REJECT --reject-with tcp-reset";
+    case "unreachable":
+      return `-j REJECT --reject-with ${family === "ip" ? "icmp-host" : "icmp6-addr"}-unreachable`;
+    case "hold":
+      return `-j NFQUEUE --queue-num ${HOLD_QUEUE} --queue-bypass`;
+    case "note_up":
+      return `-j SET --add-set ${setName("up", family)} dst,dst`;
+  }
+}
+
+/** The whole plan as a person may read it, or paste it. */
+export function iptablesText(plan: RedirectPlan): string {
+  return plan.families
+    .map((family) => {
+      const tables = tablesOf(plan, family).map((table) =>
+        [
+          `*${table.table}`,
+          ...table.chains.map(({ name }) => `:${name} - [0:0]`),
+          ...table.jumps.map(({ from, line }) => `-I ${from} 1 ${line}`),
+          ...table.chains.flatMap(({ name, lines }) => lines.map((line) => `-A ${name} ${line}`)),
+          "COMMIT",
+        ].join("\n"),
+      );
+      const sets = setsText(plan, family).join("\n");
+      return `# ipset restore\n${sets}\n# ${family === "ip" ? "iptables" : "ip6tables"}-restore --noflush\n${tables.join("\n")}`;
+    })
+    .join("\n");
+}
+
+export const createSets = (plan: RedirectPlan, family: Family): string[] => {
+  const inet = family === "ip" ? "inet" : "inet6";
+  const endpoints = `create ${setName("endpoints", family)} hash:ip,port family ${inet} maxelem 65536`;
+  const dns = `create ${setName("dns", family)} hash:ip,port family ${inet} timeout 1`;
+  const up = `create ${setName("up", family)} hash:ip,port family ${inet} timeout 1`;
+  const callers = `create ${setName("callers", family)} hash:ip,port family ${inet} timeout ${CALLERS_SECONDS} maxelem ${CALLERS_MAX}`;
+  const memories = memoriesOf(plan).map(
+    ({ set, seconds }) =>
+      `create ${memorySet(set, family)} hash:ip family ${inet} netmask ${family === "ip" ? 24 : 64} maxelem 4096 timeout ${seconds}`,
+  );
+  return [
+    endpoints,
+    up,
+    ...(plan.resolvers.length > 0 ? [dns] : []),
+    ...(plan.guard.udpPorts.length > 0 ? [callers] : []),
+    ...memories,
+  ];
+};
+
+export const endpointElement = ([address, port, protocol = "tcp"]: AddressPort): string =>
+  `${address},${protocol}:${port}`;
+
+function setsText(plan: RedirectPlan, family: Family): string[] {
+  const members = plan.endpoints
+    .filter(([address]) => isIpv6Text(address) === (family === "ip6"))
+    .map((endpoint) => `add ${setName("endpoints", family)} ${endpointElement(endpoint)}`);
+  return [...createSets(plan, family), ...members];
+}

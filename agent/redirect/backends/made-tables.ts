@@ -1,0 +1,28 @@
+// iptables-nft makes a table with its base chains on first use and never takes it away. One that we made, and that is empty
+// again, goes; a host without the program nft keeps it, which changes nothing for any packet.
+import { parseListing } from "../../base/format/nft-listing.ts";
+import type { Runner } from "../../os/process/exec.ts";
+import type { Family } from "../plan/rules.ts";
+
+export async function removeMadeTables(
+  family: Family,
+  tables: readonly string[],
+  runner: Runner,
+): Promise<void> {
+  for (const table of tables) {
+    const { code, stdout } = await runner.run(["nft", "list", "table", family, table]);
+    const listed = parseListing(stdout);
+    if (code !== 0 || !listed.ok || listed.value[0] === undefined) continue;
+    const { chains, sets } = listed.value[0];
+    const isEmpty =
+      sets.size === 0 &&
+      chains.every(({ rules, base }) => rules.length === 0 && base?.policy !== "drop");
+    if (!isEmpty) continue;
+    // A rule that was added since the listing goes too: nft cannot delete a chain only if it is empty.
+    const text = [
+      ...chains.map((chain) => `delete chain ${family} ${table} ${chain.name}`),
+      `delete table ${family} ${table}`,
+    ];
+    await runner.run(["nft", "-f", "-"], `${text.join("\n")}\n`);
+  }
+}

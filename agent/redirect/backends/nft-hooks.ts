@@ -1,0 +1,35 @@
+// Whether packets enter a table of ours as planned. The stamps of its rules (agent/redirect/plan/stamp.ts) do not show that.
+import { baseIn, type ChainBase } from "../../base/format/nft-listing.ts";
+
+export interface TableHooks {
+  readonly isDormant: boolean;
+  /** By chain; undefined for a chain without a hook. */
+  readonly bases: ReadonlyMap<string, ChainBase | undefined>;
+}
+
+/** One sentence for each difference, except for missing chains. A planned `hook` is in nft's words, and empty for a chain without one. */
+export function hookDifferences(
+  table: string,
+  planned: readonly { readonly name: string; readonly hook: string }[],
+  { isDormant, bases }: TableHooks,
+): string[] {
+  const found = isDormant ? [`table ${table} is dormant, so its rules see no packet`] : [];
+  for (const { name, hook } of planned) {
+    const [now, wanted] = [bases.get(name), baseIn(hook)];
+    if (bases.has(name) && !isSame(now, wanted))
+      found.push(`chain ${name} of table ${table} has ${textOf(now)} instead of ${textOf(wanted)}`);
+  }
+  return found;
+}
+
+/** A priority that nft printed as a name is not compared: a false difference would make the agent replace the table again and again. */
+const isSame = (now: ChainBase | undefined, wanted: ChainBase | undefined): boolean =>
+  now?.type === wanted?.type &&
+  now?.hook === wanted?.hook &&
+  now?.policy === wanted?.policy &&
+  (now?.priority === wanted?.priority || Number.isNaN(now?.priority));
+
+const textOf = (base: ChainBase | undefined): string =>
+  base === undefined
+    ? "no hook"
+    : `\`type ${base.type} hook ${base.hook} priority ${base.priority}; policy ${base.policy};\``;

@@ -1,0 +1,318 @@
+// The plan in nft's words (nft(8)): one table of our own, replaced in one transaction.
+import { isIpv6Text } from "../../base/net/ip-text.ts";
+import { slicePath } from "../../os/host/slice.ts";
+import type { Owner } from "../plan/input.ts";
+import type { RedirectPlan } from "../plan/plan.ts";
+import {
+  CALLERS_MAX,
+  CALLERS_SECONDS,
+  type Chain,
+  type ChainName,
+  type Family,
+  familyOf,
+  HOLD_QUEUE,
+  type Hook,
+  hex,
+  LOOPBACK,
+  type Match,
+  type MemoryName,
+  memoriesOf,
+  type PortRange,
+  type Rule,
+  type SetName,
+  type Verdict,
+} from "../plan/rules.ts";
+import { comment } from "../plan/stamp.ts";
+
+export const NFT_TABLE = "inet ironmesh";
+export const nftSet = (set: SetName, family: Family): string => `${set}_${family}`;
+
+/** Just before where iptables hooks in, so that Docker's rules for local addresses do not take our connections first. */
+const PRIORITY = {
+  first: -2_147_483_648,
+  raw: -301,
+  nat: -101,
+  mangle: -151,
+  filter: -1,
+  last: 2_147_483_000,
+} as const;
+/** Of nat, where what comes in passes last; and what leaves comes first: the kernel asks no further chain once one has decided on a connection's source. */
+const NAT_PRIORITY: Partial<Record<Hook, number>> = { input: 101, postrouting: 99 };
+
+/** From just before to just behind iptables. */
+const LATE = 2;
+
+export interface NftChain {
+  readonly name: string;
+  readonly type: string;
+  readonly lines: readonly string[];
+}
+
+/** nft before 1.0 takes `in` and `out` for words of its own. */
+const nftChainName = (name: ChainName): string =>
+  name === "in" || name === "out" ? `${name}bound` : name;
+
+export function nftChains(plan: Pick<RedirectPlan, "chains" | "families">): NftChain[] {
+  const called = plan.chains.map((chain) => ({
+    name: nftChainName(chain.name),
+    type: "",
+    lines: chain.rules.flatMap((rule) => ruleLines(rule, plan.families)),
+  }));
+  return [...called, ...plan.chains.flatMap((chain) => hookOf(chain, plan.families))];
+}
+
+function hookOf(chain: Chain, families: readonly Family[]): NftChain[] {
+  if (chain.entry === undefined) return [];
+  const kind =
+    chain.table === "nat"
+      ? "nat"
+      : chain.table === "mangle" && chain.entry.hook === "output"
+        ? "route"
+        : "filter";
+  const { [chain.entry.hook]: ofNat } = NAT_PRIORITY;
+  const usual = (chain.table === "nat" ? ofNat : undefined) ?? PRIORITY[chain.table];
+  const priority = chain.isLate === true ? usual + LATE : usual;
+  const rule: Rule = {
+    matches: chain.entry.matches,
+    verdict: { is: "call", chain: chain.name },
+    why: "",
+  };
+  return [
+    {
+      name: `hook_${chain.name}`,
+      type: `type ${kind} hook ${chain.entry.hook} priority ${priority}; policy accept;`,
+      lines: ruleLines(rule, families),
+    },
+  ];
+}
+
+/** A set holds addresses of one family, and so does a socket: a rule that asks one or leads to one is written once for each. */
+function ruleLines(rule: Rule, families: readonly Family[]): string[] {
+  const { verdict: to, matches } = rule;
+  const isOfFamily =
+    ["tproxy", "keep_source", "keep_destination", "remember", "note_up"].includes(to.is) ||
+    "set" in to;
+  const only = familyOf(rule);
+  if (only !== undefined && !families.includes(only)) return [];
+  const written: readonly Family[] =
+    isOfFamily || matches.some((match) => "set" in match || match.is === "led_to")
+      ? families
+      : ["ip"];
+  return written.flatMap((family) =>
+    verdictTexts(rule.verdict, family).map((verdict) => {
+      const text = [...rule.matches.map((match) => matchText(match, family)), verdict]
+        .filter((word) => word !== "")
+        .join(" ");
+      return `${text} comment "${comment(`${text}${rule.meaning ?? ""}`, rule.why)}"`;
+    }),
+  );
+}
+
+const endText = (family: Family, side: "from" | "to"): string =>
+  side === "from"
+    ? `${family} saddr . meta l4proto . th sport`
+    : `${family} daddr . meta l4proto . th dport`;
+
+function matchText(match: Match, family: Family): string {
+  switch (match.is) {
+    case "protocol":
+      return `meta l4proto ${match.protocol}`;
+    case "syn":
+      return "tcp flags & (fin | syn | rst | ack) == syn";
+    case "opens":
+      return "tcp flags & (syn | ack) == syn";
+    case "synack":
+      return "tcp flags & (fin | syn | rst | ack) == (syn | ack)";
+    case "forgotten":
+      return "tcp flags & (syn | rst) == 0 ct state new,invalid";
+    case "handshake":
+      return "tcp flags & (fin | syn | rst) == syn";
+    case "owner":
+      return ownerMatch(match.owner);
+    case "socket_of_another":
+      return `meta skuid != ${match.uid}`; // breaks off, so does not match, where there is no socket
+    case "to":
+      return `${match.cidr.includes(":") ? "ip6" : "ip"} daddr ${match.cidr}`;
+    case "to_local":
+      return "fib daddr type local";
+    case "to_ports":
+      return `th dport ${portsText(match.ports)}`;
+    case "from_ports":
+      return `th sport ${portsText(match.ports)}`;
+    case "led_to":
+      return `ct reply ${family} saddr ${LOOPBACK[family]} ct reply proto-src ${portsText([match.range])}`;
+    case "in_set":
+      return `${endText(family, match.side ?? "to")} @${nftSet(match.set, family)}`;
+    case "from_remembered":
+      return `${networkText(family)} @${memorySet(match.set, family)}`;
+    case "out_loopback":
+      return 'oifname "lo"';
+    case "in_loopback":
+      return 'iifname "lo"';
+    case "not_in_loopback":
+      return 'iifname != "lo"';
+    case "in_interface":
+      return `iifname "${match.name}"`;
+    case "comes_back":
+      return "fib saddr . iif oif exists";
+    case "marked":
+      return `meta mark ${match.mask === undefined ? "" : `& ${hex(match.mask)} == `}${hex(match.mark)}`;
+    case "connection_marked":
+      return `ct mark ${hex(match.mark)}`;
+    case "new":
+      return "ct state new";
+    case "reply":
+      return "ct direction reply";
+    case "asks":
+      return "ct direction original";
+    case "transparent_socket":
+      return "socket transparent 1";
+    case "bound_socket":
+      return "socket wildcard 0";
+  }
+}
+
+function ownerMatch(owner: Owner): string {
+  if (owner.is === "uid") return `meta skuid ${owner.uid}`;
+  if (owner.is === "gid") return `meta skgid ${owner.gid}`;
+  if (owner.is === "class") return `meta cgroup ${owner.classId}`;
+  const path = owner.is === "cgroup" ? owner.path : slicePath(owner.slice);
+  return `socket cgroupv2 level ${path.split("/").length} "${path}"`;
+}
+
+/** nft before 1.0 refuses a range of one port. */
+export const portsText = (ports: readonly PortRange[]): string =>
+  `{ ${ports.map(([first, last]) => (first === last ? `${first}` : `${first}-${last}`)).join(", ")} }`;
+
+const toSocket = (family: Family, port: number): string =>
+  family === "ip" ? `tproxy ip to 127.0.0.1:${port}` : `tproxy ip6 to [::1]:${port}`;
+const ofFamily = (family: Family): string => `meta nfproto ipv${family === "ip" ? 4 : 6}`;
+
+/** TPROXY prefers a socket that is connected to the sender, as servers of DTLS and QUIC have one for each client, and then fails because it is not
+ *  transparent. No such socket has port 0, so this asks with that. If no agent listens, the packet keeps port 0, and a later rule drops it. */
+export const tproxyPast = (family: Family, port: number): string =>
+  `${ofFamily(family)} ct direction original th dport set 0 ${toSocket(family, port)} th dport set ct original proto-dst`;
+
+/** Where there is no socket, iptables' TPROXY drops, and nft's goes on with the next rule (nft_tproxy.c): the last one drops. */
+const verdictTexts = (verdict: Verdict, family: Family): string[] =>
+  verdict.is === "tproxy"
+    ? [
+        `${ofFamily(family)} ${toSocket(family, verdict.port)} accept`,
+        `${tproxyPast(family, verdict.port)} accept`,
+        `${ofFamily(family)} drop`,
+      ]
+    : [verdictText(verdict, family)];
+
+function verdictText(verdict: Exclude<Verdict, { readonly is: "tproxy" }>, family: Family): string {
+  switch (verdict.is) {
+    case "return":
+      return "return";
+    case "redirect":
+      return `redirect to :${verdict.port}`;
+    case "call":
+      return `jump ${nftChainName(verdict.chain)}`;
+    case "mark":
+      return `meta mark set ${hex(verdict.mark)}`;
+    case "zone":
+      return `ct ${verdict.direction === undefined ? "" : "original "}zone set ${verdict.zone}`;
+    case "mark_connection":
+      return `ct mark set ${hex(verdict.mark)}`;
+    case "save_mark":
+      return "ct mark set meta mark";
+    case "accept":
+      return "accept";
+    case "masquerade":
+      return "masquerade";
+    case "keep_source":
+      return `meta nfproto ipv${family === "ip" ? 4 : 6} snat ${family} to ${family} saddr`;
+    case "keep_destination":
+      return `meta nfproto ipv${family === "ip" ? 4 : 6} dnat ${family} to ${family} daddr`;
+    case "remember":
+      return `update @${nftSet("callers", family)} { ${endText(family, verdict.side)} }`;
+    case "note_up":
+      return `add @${nftSet("up", family)} { ${family} daddr . meta l4proto . th dport }`;
+    case "learn":
+      return `update @${memorySet(verdict.set, family)} { ${networkText(family)} }`;
+    case "forget":
+      return `delete @${memorySet(verdict.set, family)} { ${networkText(family)} }`;
+    case "drop":
+      return "drop";
+    case "reset":
+      return "reject with tcp reset";
+    case "unreachable":
+      return "reject with icmpx type host-unreachable";
+    case "hold":
+      return `queue num ${HOLD_QUEUE} bypass`;
+  }
+}
+
+const memorySet = (set: MemoryName, family: Family): string => `${set}_${family}`;
+
+const networkText = (family: Family): string =>
+  family === "ip" ? "ip saddr & 255.255.255.0" : "ip6 saddr & ffff:ffff:ffff:ffff::";
+
+/** Those that the plan's rules fill. */
+function memoryTexts(plan: RedirectPlan): string[] {
+  const sets = memoriesOf(plan);
+  return plan.families.flatMap((family) =>
+    sets.map(
+      ({ set, seconds }) =>
+        `  set ${memorySet(set, family)} { type ${family === "ip" ? "ipv4_addr" : "ipv6_addr"}; size 4096; flags dynamic,timeout; timeout ${seconds}s; }`,
+    ),
+  );
+}
+
+export const nftElement = (address: string, protocol: "tcp" | "udp", port: number): string =>
+  `${address} . ${protocol} . ${port}`;
+
+function setText(plan: RedirectPlan, set: SetName, family: Family, leased: Leased): string {
+  const name = nftSet(set, family);
+  const type = `type ${family === "ip" ? "ipv4_addr" : "ipv6_addr"} . inet_proto . inet_service;`;
+  if (set === "dns")
+    return `  set ${name} { ${type} flags timeout; timeout 1s;${elementsText([...(leased.get(name) ?? [])])} }`;
+  if (set === "callers")
+    return `  set ${name} { ${type} size ${CALLERS_MAX}; flags dynamic,timeout; timeout ${CALLERS_SECONDS}s;${elementsText([...(leased.get(name) ?? [])])} }`;
+  if (set === "up")
+    return `  set ${name} { ${type} size 65536; flags dynamic,timeout; timeout 1s; }`;
+  const members = plan.endpoints
+    .filter(([address]) => isIpv6Text(address) === (family === "ip6"))
+    .map(([address, port, protocol = "tcp"]) => nftElement(address, protocol, port));
+  return `  set ${name} { ${type} size 65536;${elementsText(members)} }`;
+}
+
+const elementsText = (elements: readonly string[]): string =>
+  elements.length > 0 ? ` elements = { ${elements.join(", ")} }` : "";
+
+/** Elements by set. */
+type Leased = ReadonlyMap<string, ReadonlySet<string>>;
+const NOTHING_LEASED: Leased = new Map();
+
+/** One transaction: the old table, if any, is gone the moment the new one is there. `leased`: what the old one held of resolvers (agent/redirect/dns-lease.ts)
+ *  and callers; without it names were not captured until the next renewal, and answers left the host. */
+export function nftText(plan: RedirectPlan, leased = NOTHING_LEASED): string {
+  const sets: readonly SetName[] = [
+    "endpoints",
+    "up",
+    ...(plan.resolvers.length > 0 ? (["dns"] as const) : []),
+    ...(plan.guard.udpPorts.length > 0 ? (["callers"] as const) : []),
+  ];
+  const called = nftChains(plan);
+  return [
+    `table ${NFT_TABLE}`,
+    `delete table ${NFT_TABLE}`,
+    `table ${NFT_TABLE} {`,
+    ...memoryTexts(plan),
+    ...sets.flatMap((set) => plan.families.map((family) => setText(plan, set, family, leased))),
+    // A chain must stand before another one names it.
+    ...called.map((chain) => `  chain ${chain.name} { ${chain.type} }`),
+    "}",
+    `table ${NFT_TABLE} {`,
+    ...called.flatMap((chain) => [
+      `  chain ${chain.name} {`,
+      ...chain.lines.map((line) => `    ${line}`),
+      "  }",
+    ]),
+    "}",
+    "",
+  ].join("\n");
+}

@@ -1,0 +1,50 @@
+// The rule that leads packets to the agent's queue, for kernels that have iptables' NFQUEUE and not nft's `queue`. The program nft cannot write such a rule, so it
+// is written here, by netlink (linux/netfilter/nf_tables.h, nf_tables_compat.h, xt_NFQUEUE.h).
+import {
+  type Attribute,
+  encode,
+  message,
+  NetfilterSocket,
+  text,
+  transaction,
+  word,
+} from "../../os/netlink/netfilter.ts";
+import { HOLD_QUEUE } from "../plan/rules.ts";
+
+const NEW_RULE = (10 << 8) | 6;
+/** NLM_F_REQUEST, NLM_F_CREATE, NLM_F_APPEND */
+const APPENDED = 0xc01;
+const INET = 1;
+
+const kernel = new NetfilterSocket();
+
+/** At the end of a chain of ours. False: the kernel has neither, or the chain is not there. */
+export function addQueueRule(table: string, chain: string, comment: string): boolean {
+  const rule = ruleOf(table, chain, comment).flatMap(encode);
+  return kernel.tell(transaction(message(NEW_RULE, APPENDED, INET, rule))) === 0;
+}
+
+const ruleOf = (table: string, chain: string, comment: string): readonly Attribute[] => [
+  [1, text(table)],
+  [2, text(chain)],
+  [
+    4,
+    [
+      [
+        1,
+        [
+          [1, text("target")],
+          [2, TARGET],
+        ],
+      ],
+    ],
+  ],
+  // As nft writes comments: type 0, length, text.
+  [7, Buffer.concat([Buffer.of(0, text(comment).length), text(comment)])],
+];
+const TARGET: readonly Attribute[] = [
+  [1, text("NFQUEUE")],
+  [2, word(3)], // its revision
+  // struct xt_NFQ_info_v3: the queue, how many of them, NFQ_FLAG_BYPASS.
+  [3, new Uint8Array(Uint16Array.of(HOLD_QUEUE, 1, 1, 0).buffer)],
+];

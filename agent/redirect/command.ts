@@ -1,0 +1,147 @@
+// `meshctl redirect`: what RedirectKeeper does, once and by hand, from the last good snapshot on disk; so it works while the
+// agent is away too.
+
+import { statSync } from "node:fs";
+import { err, ok, type Result } from "../base/result.ts";
+import { ConntrackSocket } from "../os/netlink/conntrack-socket.ts";
+import type { Runner } from "../os/process/exec.ts";
+import type { Snapshot } from "../policy/snapshot.ts";
+import { chooseBackend, describePlan } from "./backends/apply.ts";
+import { applyGuarded, guardedStatus, removeGuarded } from "./guard/apply.ts";
+import { listBypasses, unmapped } from "./guard/bypasses.ts";
+import { listTaken } from "./guard/exemptions.ts";
+import { withinAbilities } from "./guard/guard.ts";
+import { type HolderPlace, startHolder } from "./guard/owner-process.ts";
+import { portsOf } from "./old-connections.ts";
+import { planRedirect, type RedirectPlan } from "./plan/plan.ts";
+import {
+  type HostOwners,
+  holderPlaceOf,
+  type RedirectSettings,
+  redirectInputOf,
+  usersOf,
+} from "./redirect-input.ts";
+
+export type RedirectOutcome =
+  | { readonly is: "failed"; readonly reason: string }
+  /** `warnings`: what is as planned and yet worth knowing. */
+  | { readonly is: "done"; readonly text: string; readonly warnings?: readonly string[] }
+  | { readonly is: "differences"; readonly lines: readonly string[] };
+
+export interface RedirectToolDeps {
+  /** Before the agent's first start: what is started now outlives every agent. */
+  readonly isBoot?: boolean;
+  readonly runner: Runner;
+  readonly owners: HostOwners;
+  /** The last good one; undefined: this host has none yet. */
+  loadSnapshot(): Promise<Snapshot | undefined>;
+}
+
+/** Rules exempt the agent's uid, and whoever repairs them is root: the agent is who owns its state. */
+export const ownerOfDirectory = (directory: string): number | undefined =>
+  statSync(directory, { throwIfNoEntry: false })?.uid;
+
+type Verb = "plan" | "apply" | "status" | "remove";
+
+/** Call `apply` and `remove` within changeAlone(). */
+export async function runRedirect(
+  verb: Verb,
+  settings: RedirectSettings,
+  deps: RedirectToolDeps,
+): Promise<RedirectOutcome> {
+  const { runner } = deps;
+  const place = holderPlaceOf(settings);
+  if (verb === "remove") {
+    const removed = await removeGuarded(place, runner);
+    return removed.ok
+      ? {
+          is: "done",
+          text: "everything of ours is gone; a running agent puts it back when its snapshot changes",
+        }
+      : { is: "failed", reason: removed.error };
+  }
+  if (deps.isBoot === true && (await deps.loadSnapshot()) === undefined)
+    return await holdOnly(place, runner);
+  const planned = await planOf(settings, deps);
+  if (!planned.ok) return { is: "failed", reason: planned.error };
+  const { exceptions } = planned.value;
+  const plan = ok(planned.value.plan);
+  const without = exceptions.length === 0 ? "" : `; ${exceptions.join("; ")}`;
+  if (verb === "plan")
+    return {
+      is: "done",
+      text: `${describePlan(plan.value)}${exceptions.map((one) => `# ${one}\n`).join("")}`,
+    };
+  if (verb === "apply") {
+    const how = { conntrack: new ConntrackSocket() };
+    const applied = await applyGuarded(plan.value, undefined, place, runner, how);
+    if (!applied.ok)
+      return { is: "failed", reason: `${applied.error}; the host is as it was before` };
+    const { weakness } = applied.value;
+    return {
+      is: "done",
+      text: `${applied.value.hasChanged ? "applied" : "the host was as planned already"}${without}${weakness === undefined ? "" : `; ${weakness}`}`,
+    };
+  }
+  return await statusOf(planned.value, settings, runner);
+}
+
+async function holdOnly(place: HolderPlace, runner: Runner): Promise<RedirectOutcome> {
+  const started = await startHolder(place, runner);
+  const held = started.ok ? "" : `; ${started.error}`;
+  return { is: "done", text: `no configuration yet, so there is nothing to redirect${held}` };
+}
+
+async function statusOf(
+  { plan, snapshot, exceptions }: Planned,
+  { agentUid }: RedirectSettings,
+  runner: Runner,
+): Promise<RedirectOutcome> {
+  const found = await guardedStatus(plan, runner);
+  if (!found.ok) return { is: "failed", reason: found.error };
+  if (found.value.length > 0) return { is: "differences", lines: found.value };
+  const old = await listBypasses(
+    { ports: portsOf(snapshot).others, taken: snapshot.host.taken },
+    agentUid,
+    runner,
+  );
+  return {
+    is: "done",
+    text: ["the host is as planned", ...exceptions].join("; "),
+    warnings: old.ok
+      ? old.value.map(
+          ({ app, caller }) =>
+            `${unmapped(caller)} is connected to ${unmapped(app)} in plaintext and past the agent, since before that port was declared`,
+        )
+      : [old.error],
+  };
+}
+
+interface Planned {
+  readonly snapshot: Snapshot;
+  readonly plan: RedirectPlan;
+  /** Workloads that are not as they say. */
+  readonly exceptions: readonly string[];
+}
+
+async function planOf(
+  settings: RedirectSettings,
+  { runner, owners, loadSnapshot }: RedirectToolDeps,
+): Promise<Result<Planned, string>> {
+  const compiled = await loadSnapshot();
+  if (compiled === undefined)
+    return err(
+      "this host has no configuration yet, so nothing is planned: start the agent once while its server is reachable",
+    );
+  // The agent judges which program listens where; this command reads the result.
+  const taken = await listTaken(runner);
+  const snapshot = { ...compiled, host: { ...compiled.host, taken } };
+  const backend = settings.backend === "auto" ? await chooseBackend(runner) : ok(settings.backend);
+  if (!backend.ok) return backend;
+  await owners.learn?.(usersOf(snapshot));
+  const { input, missing, conflicts } = redirectInputOf(snapshot, settings, backend.value, owners);
+  const plan = planRedirect((await withinAbilities(input, runner)).input);
+  return plan.ok
+    ? ok({ snapshot, plan: plan.value, exceptions: [...missing, ...conflicts] })
+    : err(plan.error.map((p) => `${p.path}: ${p.reason}`).join("; "));
+}

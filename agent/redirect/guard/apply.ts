@@ -1,0 +1,135 @@
+// The redirect and its guard, changed together. A port is guarded after it is redirected and until it no longer is: in no order would
+// plaintext pass, and in this one nobody is refused on the way. Between the two, conntrack forgets who called such a port before and had no answer yet:
+// his next packet would go where the first one went, and the guard would refuse it.
+import { isIpv6Text } from "../../base/net/ip-text.ts";
+import { err, ok, type Result } from "../../base/result.ts";
+import type { ConntrackSocket, End } from "../../os/netlink/conntrack-socket.ts";
+import type { Runner } from "../../os/process/exec.ts";
+import {
+  applyRedirect,
+  redirectStatus,
+  removeRedirect,
+  updateEndpoints,
+} from "../backends/apply.ts";
+import type { AddressPort } from "../plan/input.ts";
+import type { RedirectPlan } from "../plan/plan.ts";
+import type { Family } from "../plan/rules.ts";
+import {
+  applyGuard,
+  type Guarded,
+  guardDifferences,
+  narrowGuard,
+  removeGuard,
+  updateGuard,
+} from "./guard.ts";
+import type { HolderPlace } from "./owner-process.ts";
+import { forgetRemoval, noteRemoval } from "./removal.ts";
+
+export interface HowGuarded {
+  /** This very plan, which another program changed: no port left it. */
+  readonly isRepair?: boolean;
+  readonly conntrack?: Pick<ConntrackSocket, "forgetUnanswered">;
+}
+
+/** By family: added endpoints minus removed ones. */
+export type Growth = Readonly<Record<Family, number>>;
+
+/** `before`: what this process applied last, if anything. `growth`: only endpoints differed, so the kernel's rules were not read. */
+export async function applyGuarded(
+  plan: RedirectPlan,
+  before: RedirectPlan | undefined,
+  place: HolderPlace,
+  runner: Runner,
+  { isRepair = false, conntrack }: HowGuarded = {},
+): Promise<Result<Guarded & { readonly growth?: Growth }, string>> {
+  forgetRemoval(place);
+  const forget = (): unknown => conntrack?.forgetUnanswered(isGuarded(plan));
+  if (before !== undefined && isSameButEndpoints(before, plan))
+    return await updateGuarded(endpointChanges(before, plan), plan.backend, place, runner, forget);
+  const narrowed: Result<Guarded, string> = isRepair
+    ? ok({ hasChanged: false })
+    : await narrowGuard(plan, place, runner);
+  if (!narrowed.ok) return narrowed;
+  const redirected = await applyRedirect(plan, runner);
+  if (!redirected.ok) {
+    // What is still redirected is guarded again.
+    if (narrowed.value.hasChanged && before !== undefined) await applyGuard(before, place, runner);
+    return redirected;
+  }
+  forget();
+  const guarded = await applyGuard(plan, place, runner);
+  if (!guarded.ok) return err(`traffic is redirected, but not guarded: ${guarded.error}`);
+  const hasChanged = [narrowed, redirected, guarded].some(({ value }) =>
+    "changed" in value ? value.changed : value.hasChanged,
+  );
+  const weaknesses = [redirected.value.weakness, guarded.value.weakness].filter(Boolean);
+  return ok({ weakness: weaknesses.length > 0 ? weaknesses.join("; ") : undefined, hasChanged });
+}
+
+async function updateGuarded(
+  { add, remove }: EndpointChanges,
+  backend: RedirectPlan["backend"],
+  place: HolderPlace,
+  runner: Runner,
+  forget: () => unknown,
+): Promise<Result<Guarded & { readonly growth: Growth }, string>> {
+  const narrowed = await updateGuard("delete", remove, place, runner);
+  if (!narrowed.ok) return narrowed;
+  const redirected = await updateEndpoints(backend, { add, remove }, runner);
+  if (!redirected.ok) return redirected;
+  if (add.length > 0) forget();
+  const guarded = await updateGuard("add", add, place, runner);
+  if (!guarded.ok) return guarded;
+  const countIp6 = (some: readonly AddressPort[]): number =>
+    some.filter(([address]) => isIpv6Text(address)).length;
+  const ip6 = countIp6(add) - countIp6(remove);
+  const growth = { ip: add.length - remove.length - ip6, ip6 };
+  return ok({ hasChanged: add.length + remove.length > 0, growth });
+}
+
+/** By the address and port dialled. Ports of this host count at any address: who is not meant loses nothing. */
+function isGuarded({ endpoints, guard }: RedirectPlan): (to: End) => boolean {
+  const guarded = new Set(endpoints.map(([address, port]) => `${address} ${port}`));
+  const ports = new Set(guard.tcpPorts);
+  return ({ address, port }) => ports.has(port) || guarded.has(`${address} ${port}`);
+}
+
+interface EndpointChanges {
+  readonly add: readonly AddressPort[];
+  readonly remove: readonly AddressPort[];
+}
+
+export async function removeGuarded(
+  place: HolderPlace,
+  runner: Runner,
+): Promise<Result<void, string>> {
+  noteRemoval(place);
+  const guard = await removeGuard(place, runner);
+  const redirect = await removeRedirect(runner);
+  if (guard.ok || !redirect.ok) return redirect;
+  return guard;
+}
+
+export async function guardedStatus(
+  plan: RedirectPlan,
+  runner: Runner,
+): Promise<Result<string[], string>> {
+  const redirect = await redirectStatus(plan, runner);
+  if (!redirect.ok) return redirect;
+  const guard = await guardDifferences(plan, runner);
+  return guard.ok ? ok([...redirect.value, ...guard.value]) : guard;
+}
+
+export const isSameButEndpoints = (a: RedirectPlan, b: RedirectPlan): boolean =>
+  JSON.stringify({ ...a, endpoints: [] }) === JSON.stringify({ ...b, endpoints: [] });
+
+const keyOf = (pair: AddressPort): string => pair.join(" ");
+
+function endpointChanges(before: RedirectPlan, after: RedirectPlan): EndpointChanges {
+  const had = new Set(before.endpoints.map(keyOf));
+  const has = new Set(after.endpoints.map(keyOf));
+  return {
+    add: after.endpoints.filter((pair) => !had.has(keyOf(pair))),
+    remove: before.endpoints.filter((pair) => !has.has(keyOf(pair))),
+  };
+}

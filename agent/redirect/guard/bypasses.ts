@@ -1,0 +1,153 @@
+// Connections to a declared port that are older than its redirect, and so go past the agent. The guard refuses new ones only: the kernel's
+// table of sockets is the list of its exceptions, and each ends with its connection.
+import { placeText } from "../../base/net/listen-address.ts";
+import { err, ok, type Result } from "../../base/result.ts";
+import type { Runner } from "../../os/process/exec.ts";
+import { failure } from "../../os/process/exec-error.ts";
+
+export interface Bypass {
+  /** The app's end and the caller's, as ss(8) writes them: `10.0.0.1:9080`, `[fd00::1]:9080`. */
+  readonly app: string;
+  readonly caller: string;
+}
+
+export interface SocketLine {
+  readonly isListening: boolean;
+  /** Its program waits in connect(). */
+  readonly isConnecting: boolean;
+  /** Its program has closed it. The kernel may show no owner then. */
+  readonly isClosed: boolean;
+  /** It waits in its listener's queue. Older kernels show root as its owner then. */
+  readonly isUnaccepted: boolean;
+  /** It has got its peer's FIN. */
+  readonly hasPeerEnded: boolean;
+  readonly local: string;
+  readonly peer: string;
+  readonly uid: number;
+}
+
+/** Which ones count. */
+export interface Guarded {
+  readonly ports: readonly number[];
+  /** Where other programs have them (agent/base/net/listen-address.ts). */
+  readonly taken?: readonly string[] | undefined;
+}
+
+/** Of all sockets that ss lists. The agent's own connections are no bypasses. A local caller that has closed its end may be the agent. */
+export function findBypasses(
+  listed: string,
+  { ports, taken = [] }: Guarded,
+  agentUid: number,
+): readonly Bypass[] {
+  const sockets = readSockets(listed);
+  const served = new Set(
+    sockets.filter(({ isListening }) => isListening).map(({ local }) => portOf(local)),
+  );
+  const ofAgent = new Set(
+    sockets
+      .filter(({ uid, isClosed }) => uid === agentUid || isClosed)
+      .map(({ local, peer }) => `${unmapped(local)} ${unmapped(peer)}`),
+  );
+  return sockets
+    .filter(({ isListening, local, peer }) => {
+      const port = portOf(local);
+      // Nobody serves the port: it is the near end of a connection that this host made.
+      if (isListening || !ports.includes(port) || !served.has(port)) return false;
+      if (taken.includes(placeText(addressOf(local), port))) return false;
+      return !ofAgent.has(`${unmapped(peer)} ${unmapped(local)}`);
+    })
+    .map(({ local, peer }) => ({ app: local, caller: peer }));
+}
+
+/** What `ss -Htnae` prints, without connections that are over. */
+export const readSockets = (listed: string): readonly SocketLine[] =>
+  listed.split("\n").flatMap(readLine);
+
+function readLine(line: string): SocketLine[] {
+  const [state = "", , , local = "", peer = ""] = line.trim().split(/\s+/);
+  if (peer === "" || state === "TIME-WAIT") return [];
+  const uid = Number(/ uid:(\d+)/.exec(line)?.[1] ?? 0); // root's is left out
+  const [isListening, isConnecting] = [state === "LISTEN", state === "SYN-SENT"];
+  const hasFile = !/ ino:0\b/.test(line);
+  const isClosed = /^(FIN-WAIT|CLOSING|LAST-ACK)/.test(state) && !hasFile;
+  const isUnaccepted = /^(ESTAB|CLOSE-WAIT)$/.test(state) && !hasFile;
+  const hasPeerEnded = /^(CLOSE-WAIT|LAST-ACK|CLOSING)$/.test(state);
+  const ends = { local: bare(local), peer: bare(peer) };
+  return [{ isListening, isConnecting, isClosed, isUnaccepted, hasPeerEnded, ...ends, uid }];
+}
+
+/** Without the interface that a socket is bound to. */
+const bare = (end: string): string => end.replace(/%[^\]:]+/, "");
+/** An IPv4 end as it is usually written, also where its socket is one of IPv6. */
+export const unmapped = (end: string): string => end.replace(/^\[::ffff:([\d.]+)\]/, "$1");
+const addressOf = (end: string): string => unmapped(end).replace(/:\d+$/, "").replace(/[[\]]/g, "");
+const portOf = (end: string): number => Number(end.slice(end.lastIndexOf(":") + 1));
+
+/** ss reads the sockets one by one, so a list can show the app's end of a new connection without the agent's end. A second list shows both. */
+export async function listBypasses(
+  guarded: Guarded,
+  agentUid: number,
+  runner: Runner,
+): Promise<Result<readonly Bypass[], string>> {
+  const first = await listOnce(guarded, agentUid, runner);
+  if (!first.ok || first.value.length === 0) return first;
+  return stillAmong(first.value, await listOnce(guarded, agentUid, runner));
+}
+
+function stillAmong(
+  earlier: readonly Bypass[],
+  later: Result<readonly Bypass[], string>,
+): Result<readonly Bypass[], string> {
+  const keyOf = ({ app, caller }: Bypass): string => `${app} ${caller}`;
+  const known = new Set(earlier.map(keyOf));
+  return later.ok ? ok(later.value.filter((one) => known.has(keyOf(one)))) : later;
+}
+
+async function listOnce(
+  guarded: Guarded,
+  agentUid: number,
+  runner: Runner,
+): Promise<Result<readonly Bypass[], string>> {
+  const { ports } = guarded;
+  if (ports.length === 0) return ok([]);
+  const either = ports.flatMap((port) => [`sport = :${port}`, `dport = :${port}`]).join(" or ");
+  const argv = ["ss", "-Htnae", `( ${either} )`];
+  const ran = await runner.run(argv);
+  return ran.code === 0 ? ok(findBypasses(ran.stdout, guarded, agentUid)) : err(failure(argv, ran));
+}
+
+/** In one filter expression. */
+const CUT_AT_ONCE = 100;
+
+/** Resets both ends. Gives those that are still there: a kernel may lack CONFIG_INET_DIAG_DESTROY, and then does nothing, silently. */
+export async function cutBypasses(
+  guarded: Guarded,
+  agentUid: number,
+  runner: Runner,
+): Promise<Result<{ readonly cut: number; readonly left: readonly Bypass[] }, string>> {
+  const found = await listBypasses(guarded, agentUid, runner);
+  if (!found.ok || found.value.length === 0) return found.ok ? ok({ cut: 0, left: [] }) : found;
+  const cut = await cutSockets(
+    found.value.map(({ app, caller }) => ({ local: app, peer: caller })),
+    runner,
+  );
+  if (!cut.ok) return cut;
+  const left = stillAmong(found.value, await listOnce(guarded, agentUid, runner));
+  return left.ok ? ok({ cut: found.value.length - left.value.length, left: left.value }) : left;
+}
+
+/** Resets both ends, if the kernel can. */
+export async function cutSockets(
+  sockets: readonly Pick<SocketLine, "local" | "peer">[],
+  runner: Runner,
+): Promise<Result<void, string>> {
+  for (let i = 0; i < sockets.length; i += CUT_AT_ONCE) {
+    const filter = sockets
+      .slice(i, i + CUT_AT_ONCE)
+      .map(({ local, peer }) => `( src ${local} and dst ${peer} )`);
+    const argv = ["ss", "-HKtn", "state", "connected", `( ${filter.join(" or ")} )`];
+    const ran = await runner.run(argv);
+    if (ran.code !== 0) return err(failure(argv, ran));
+  }
+  return ok(undefined);
+}

@@ -1,0 +1,119 @@
+// Finds out what this host's kernel and nft support, by trying. Versions tell little, because Red Hat backports features to Linux 4.18.
+
+import type { Ran, Runner } from "../../os/process/exec.ts";
+import { ownersOf, type RedirectInput } from "../plan/input.ts";
+import type { RedirectPlan } from "../plan/plan.ts";
+import { guardCommands } from "./ruleset.ts";
+
+/** A feature that this host lacks. */
+export interface Gap {
+  /** A stable word for programs. */
+  readonly name: string;
+  /** The missing feature and the consequence, in one or two sentences. */
+  readonly found: string;
+  readonly next: string;
+}
+
+export const OWNERS_NEED = "tables with an owner need Linux 5.12 and nft 1.0";
+
+let probes = 0;
+
+/** nft removes an owned table when it ends, so this one is never seen. Others may probe at the same time. */
+export const probeOwners = (runner: Runner): Promise<Ran> =>
+  runner.run(
+    ["nft", "-f", "-"],
+    `table inet ironmesh_probe_${process.pid}_${probes++} { flags owner; }\n`,
+  );
+
+/** The guard asks the kernel whether a socket is bound to its address (Linux 5.10, nft 0.9.7). */
+export const probeBoundSockets = (runner: Runner): Promise<Ran> =>
+  runner.run(
+    ["nft", "-c", "-f", "-"],
+    "table inet ironmesh_probe { chain probe { type filter hook input priority 0; socket wildcard 0 return; }; }\n",
+  );
+
+/** The kernel or nft rejects the rule itself. A missing permission or a time-out proves nothing. */
+const isUnsupported = ({ code, stderr }: Ran): boolean =>
+  code !== 0 &&
+  /not supported|No such file or directory|syntax error|Invalid argument/i.test(stderr);
+
+/** nft looks up a rule's cgroup below /sys/fs/cgroup. The probe names a file that exists there only with cgroups v2. */
+const rejectsCgroups = async (runner: Runner): Promise<boolean> =>
+  isUnsupported(
+    await runner.run(
+      ["nft", "-c", "-f", "-"],
+      'table inet ironmesh_probe { chain probe { type filter hook output priority 0; socket cgroupv2 level 1 "cgroup.controllers" return; }; }\n',
+    ),
+  );
+
+const CGROUPS_NEED =
+  "nft matches a cgroup only with Linux 5.13, nft 0.9.9 and cgroups v2 at /sys/fs/cgroup; upgrade, or use the iptables backend";
+
+/** An input that this host can load, and a sentence on the parts that it leaves out. */
+export interface Able {
+  readonly input: RedirectInput;
+  readonly weakness?: string;
+}
+
+/** One rule that nft rejects would fail the redirect of all workloads. A container brings such a rule just by starting. */
+export async function withMatchableOwners(input: RedirectInput, runner: Runner): Promise<Able> {
+  const named = input.workloads.filter((one) => ownersOf(one).some(({ is }) => is === "cgroup"));
+  if (input.backend !== "nft" || named.length === 0 || !(await rejectsCgroups(runner)))
+    return { input };
+  const workloads = input.workloads.map((workload) => {
+    const [owner, ...otherOwners] = ownersOf(workload).filter(({ is }) => is !== "cgroup");
+    return { ...workload, owner, otherOwners };
+  });
+  const names = named.map(({ name }) => name).join(", ");
+  const weakness = `in the host's network, processes of ${names} call as their host or user: ${CGROUPS_NEED}`;
+  return { input: { ...input, workloads }, weakness };
+}
+
+/** Checks the guard's real rules without loading them. Linux before 5.2 lacks their NAT chains of family inet. */
+export async function rejectsGuard(plan: RedirectPlan, runner: Runner): Promise<boolean> {
+  const tables = guardCommands(plan, "plain", undefined).filter((line) =>
+    line.startsWith("table "),
+  );
+  const text = tables.join("\n").replaceAll("inet ironmesh_guard ", "inet ironmesh_probe ");
+  return isUnsupported(await runner.run(["nft", "-c", "-f", "-"], `${text}\n`));
+}
+
+/** Needs root. `sample`: a plan that uses every feature. Changes nothing on the host. */
+export async function findGaps(
+  sample: RedirectPlan,
+  { runner, hasOnlyCgroupV1 }: { readonly runner: Runner; readonly hasOnlyCgroupV1: boolean },
+): Promise<readonly Gap[]> {
+  const [owners, bound] = await Promise.all([probeOwners(runner), probeBoundSockets(runner)]);
+  const lacksOwners = owners.code !== 0 && owners.code !== 127;
+  const gaps: readonly (readonly [isThere: boolean, gap: Gap])[] = [
+    [lacksOwners, NO_OWNERS],
+    [lacksOwners && (await rejectsGuard(sample, runner)), NO_NFT_GUARD],
+    [isUnsupported(bound), NO_BOUND_SOCKETS],
+    [hasOnlyCgroupV1, NO_CGROUP_V2],
+  ];
+  return gaps.filter(([isThere]) => isThere).map(([, gap]) => gap);
+}
+
+const NO_OWNERS: Gap = {
+  name: "table-owner",
+  found: `${OWNERS_NEED}. Here a flush of the firewall opens declared ports until the agent restores its rules, and whileAgentIsDown: OPEN has no effect`,
+  next: "avoid `nft flush ruleset` while the agent is stopped, or upgrade the kernel and nft",
+};
+const NO_NFT_GUARD: Gap = {
+  name: "nft-guard",
+  found:
+    "nft cannot load the guard, which needs Linux 5.2 and the modules nft_tproxy and nft_socket. iptables rules replace it. They do not guard containers, and firewalld cannot filter declared ports",
+  next: "keep iptables and ipset installed, and restrict callers by an AuthorizationPolicy",
+};
+const NO_BOUND_SOCKETS: Gap = {
+  name: "socket-wildcard",
+  found:
+    "nft cannot match a socket's address (Linux 5.10, nft 0.9.7). A declared port is redirected at every address of this host, also where another program listens on it",
+  next: "give such a program another port",
+};
+const NO_CGROUP_V2: Gap = {
+  name: "cgroup-v2",
+  found:
+    "cgroup v2 is not mounted. A Workload that selects a slice gets no identity for its outbound calls here",
+  next: "select processes by user or group, or boot with systemd.unified_cgroup_hierarchy=1",
+};

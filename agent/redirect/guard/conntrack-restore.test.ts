@@ -1,0 +1,208 @@
+import { expect, test } from "bun:test";
+import type { ForgottenConnection } from "../../os/netlink/conntrack-socket.ts";
+import type { Runner } from "../../os/process/exec.ts";
+import type { RedirectedCall } from "../../os/tcp/original-destinations.ts";
+import { type Forgotten, findForgotten, remindConntrack } from "./conntrack-restore.ts";
+
+const AGENT = 990;
+const plan = {
+  guard: {
+    ...{ agentUid: AGENT, tcpPorts: [8080], openPorts: [], taken: [], udpPorts: [], hasUdp: false },
+    ...{ vip4: "240.240.0.0/16", vip6: "2001:2::/48" },
+    containerPort: 15_007,
+    askedPorts: [],
+    containerBridges: [],
+    listenerPorts: [
+      [15_001, 15_001],
+      [15_101, 15_199],
+    ],
+  },
+  endpoints: [
+    ["10.0.0.2", 5432],
+    ["10.0.0.3", 5432],
+    ["10.0.0.4", 5432],
+  ],
+} as const;
+const line = (local: string, peer: string, uid: number): string =>
+  `ESTAB 0 0 ${local} ${peer} uid:${uid} ino:7 sk:1 <->`;
+const own = ["10.0.0.1", "127.0.0.1"];
+const find = (calls: readonly RedirectedCall[], ...lines: readonly string[]) =>
+  findForgotten({ listed: lines.join("\n"), calls, isWhole: true, own }, plan);
+/** Connections of a process that is being replaced: no thread of this process has them. */
+const of = (...lines: readonly string[]) => {
+  const { found, lost } = find([], ...lines);
+  expect(lost).toEqual([]);
+  return found.map(({ from, to, redirectedTo }) => ({ from, to, redirectedTo }));
+};
+/** Of a caller at 10.0.0.1. */
+const call = (port: number, at: number, to: string): RedirectedCall => ({
+  from: { address: "10.0.0.1", port },
+  at: { address: "127.0.0.1", port: at },
+  to: { address: to, port: 5432 },
+});
+const briefly = ({ found, lost }: Forgotten) => ({
+  found: found.map(({ from, to, redirectedTo, seenFrom }) =>
+    [from.port, to.address, redirectedTo?.port, seenFrom?.port].join(" "),
+  ),
+  lost: lost.map(({ from, to }) => `${from.port} ${to.address}`),
+});
+
+test("a program's connection is found by the agent's end of it, also where that is a socket of IPv6", () => {
+  expect(
+    of(
+      line("10.0.0.1:40000", "240.240.0.7:80", 1000),
+      line("127.0.0.1:15101", "10.0.0.1:40000", AGENT),
+      line("[::ffff:10.0.0.1]:40001", "[::ffff:10.0.0.2]:5432", 1000),
+      line("127.0.0.1:15001", "10.0.0.1:40001", AGENT),
+      line("[fd00::1]:40002", "[fd00::2]:80", 1000),
+      line("[::1]:15102", "[fd00::1]:40002", AGENT),
+    ).map(({ from, to, redirectedTo }) => [from, to, redirectedTo].map((end) => end?.port)),
+  ).toEqual([
+    [40_000, 80, 15_101],
+    [40_001, 5432, 15_001],
+    [40_002, 80, 15_102],
+  ]);
+});
+
+test("connections that are older than their port's declaration go where they went, and all others are left alone", () => {
+  expect(
+    of(
+      line("10.0.0.1:50000", "10.0.0.2:5432", 1000),
+      line("127.0.0.1:50001", "127.0.0.1:8080", 1000),
+      line("10.0.0.1:50002", "10.0.0.2:22", 1000),
+      line("10.0.0.1:50003", "10.0.0.2:5432", AGENT),
+      line("10.0.0.1:50004", "10.0.0.9:8080", 1000),
+    ),
+  ).toEqual([
+    {
+      from: { address: "10.0.0.1", port: 50_000 },
+      to: { address: "10.0.0.2", port: 5432 },
+      redirectedTo: undefined,
+    },
+    {
+      from: { address: "127.0.0.1", port: 50_001 },
+      to: { address: "127.0.0.1", port: 8080 },
+      redirectedTo: undefined,
+    },
+  ]);
+});
+
+test("a connection that is still being made passes for no older one: conntrack would lead it past the agent", () => {
+  const connecting = line("10.0.0.1:40000", "10.0.0.2:5432", 1000).replace("ESTAB", "SYN-SENT");
+  const stray = line("127.0.0.1:15101", "10.0.0.1:61234", AGENT);
+  for (const lines of [[connecting], [connecting, stray]])
+    expect(briefly(find([], ...lines))).toEqual({ found: [], lost: [] });
+});
+
+test("connections from one port are told apart by where each was going, also where the redirect changed their port", () => {
+  const lines = [
+    line("10.0.0.1:40000", "10.0.0.2:5432", 1000),
+    line("10.0.0.1:40000", "10.0.0.3:5432", 1000),
+    line("10.0.0.1:40000", "10.0.0.4:5432", 1001),
+    line("10.0.0.1:40000", "192.0.2.1:443", 1002),
+    line("127.0.0.1:15101", "10.0.0.1:40000", AGENT),
+    line("127.0.0.1:15101", "10.0.0.1:61234", AGENT),
+    line("127.0.0.1:15102", "10.0.0.1:40000", AGENT),
+  ];
+  const calls = [
+    call(61_234, 15_101, "10.0.0.3"),
+    call(40_000, 15_102, "10.0.0.4"),
+    call(40_000, 15_101, "10.0.0.2"),
+    call(50_000, 15_101, "10.0.0.2"), // it has ended
+  ];
+  expect(briefly(find(calls, ...lines))).toEqual({
+    found: ["40000 10.0.0.2 15101 ", "40000 10.0.0.3 15101 61234", "40000 10.0.0.4 15102 "],
+    lost: [],
+  });
+  // Their destination is lost.
+  expect(briefly(find([], ...lines))).toEqual({
+    found: [],
+    lost: ["40000 10.0.0.2", "40000 10.0.0.3", "40000 10.0.0.4"],
+  });
+});
+
+test("nothing is concluded from a thread that has not answered yet: its connections are neither reset nor let past the agent", () => {
+  const listed = [
+    line("10.0.0.1:40000", "10.0.0.2:5432", 1000),
+    line("10.0.0.1:40000", "10.0.0.3:5432", 1000),
+    line("10.0.0.1:40002", "10.0.0.4:5432", 1000),
+    line("127.0.0.1:15101", "10.0.0.1:40000", AGENT),
+    line("127.0.0.1:15101", "10.0.0.1:61234", AGENT),
+  ].join("\n");
+  const calls = [call(40_000, 15_101, "10.0.0.2")];
+  expect(briefly(findForgotten({ listed, calls, isWhole: false, own }, plan))).toEqual({
+    found: ["40000 10.0.0.2 15101 "],
+    lost: [],
+  });
+});
+
+test("a connection whose port the redirect changed never passes for one that is older", () => {
+  const client = line("10.0.0.1:40000", "10.0.0.3:5432", 1000);
+  const end = line("127.0.0.1:15101", "10.0.0.1:61234", AGENT);
+  expect(briefly(find([call(61_234, 15_101, "10.0.0.3")], client, end))).toEqual({
+    found: ["40000 10.0.0.3 15101 61234"],
+    lost: [],
+  });
+  expect(briefly(find([], client, end))).toEqual({ found: [], lost: ["40000 10.0.0.3"] });
+});
+
+test("of two changed connections to one place nothing tells which is which", () => {
+  const listed = [
+    line("10.0.0.1:40000", "10.0.0.3:5432", 1000),
+    line("10.0.0.1:40002", "10.0.0.3:5432", 1000),
+    line("10.0.0.1:40004", "10.0.0.3:5432", 1000),
+    ...[61_234, 61_235, 40_004].map((port) => line("127.0.0.1:15101", `10.0.0.1:${port}`, AGENT)),
+  ];
+  const calls = [61_234, 61_235, 40_004].map((port) => call(port, 15_101, "10.0.0.3"));
+  expect(briefly(find(calls, ...listed))).toEqual({
+    found: ["40004 10.0.0.3 15101 "],
+    lost: ["40000 10.0.0.3", "40002 10.0.0.3"],
+  });
+});
+
+test("a connection that the agent has not yet accepted is no older one, though older kernels show no owner", () => {
+  const client = line("10.0.0.1:40000", "10.0.0.2:5432", 1000);
+  const waiting = "ESTAB 5 0 127.0.0.1:15101 10.0.0.1:40000 ino:0 sk:2 <->";
+  expect(briefly(find([], client, waiting))).toEqual({
+    found: ["40000 10.0.0.2 15101 "],
+    lost: [],
+  });
+});
+
+test("another user's ownerless sockets cannot get an older connection cut", () => {
+  const older = line("10.0.0.1:40000", "10.0.0.2:5432", 1000);
+  for (const end of ["SYN-RECV 0 0 127.0.0.1:15101", "ESTAB 0 0 127.0.0.9:15101"])
+    expect(briefly(find([], older, `${end} 10.0.0.1:7 ino:0 sk:2`))).toEqual({
+      found: ["40000 10.0.0.2  "],
+      lost: [],
+    });
+});
+
+test("a connection that the agent may have closed long ago is cut, and does not go on in plaintext", () => {
+  for (const state of ["CLOSE-WAIT", "LAST-ACK", "CLOSING"]) {
+    const pooled = line("10.0.0.1:40000", "10.0.0.2:5432", 1000).replace("ESTAB", state);
+    expect(briefly(find([], pooled))).toEqual({ found: [], lost: ["40000 10.0.0.2"] });
+  }
+});
+
+test("a connection goes on in plaintext only if two lists show it without an end at the agent", async () => {
+  const [old, beginning, ending] = [40_000, 40_001, 40_002].map((port) =>
+    line(`10.0.0.1:${port}`, "10.0.0.2:5432", 1000),
+  );
+  const lists = [
+    [old, beginning, ending],
+    [old, beginning, line("127.0.0.1:15101", "10.0.0.1:40001", AGENT)],
+  ];
+  const run = async () => ({ code: 0, stdout: lists.shift()?.join("\n") ?? "", stderr: "" });
+  const reminded: ForgottenConnection[] = [];
+  const conntrack = {
+    knows: () => false,
+    remind(connection: ForgottenConnection) {
+      reminded.push(connection);
+      return "told" as const;
+    },
+  };
+  const told = async () => ({ calls: [], isWhole: true });
+  await remindConntrack(conntrack, plan, { own, told }, { run } as unknown as Runner);
+  expect(briefly({ found: reminded, lost: [] }).found).toEqual(["40000 10.0.0.2  "]);
+});

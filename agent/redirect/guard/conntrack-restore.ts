@@ -1,0 +1,194 @@
+// After `conntrack -F`, or when an idle connection has outlived conntrack's time-out, the kernel no longer redirects its packets: they would leave in
+// plaintext, past the agent. The guard drops them. Here the agent finds these connections in the kernel's table of sockets and tells conntrack of them
+// again; their senders repeat what was dropped, and go on.
+//
+// Connections to different places may have the same port. Behind the redirect they would look the same, so the kernel changes the port of the later one.
+// The agent's threads know where each was going.
+import { err, ok, type Result } from "../../base/result.ts";
+import type {
+  ConntrackSocket,
+  End,
+  ForgottenConnection,
+} from "../../os/netlink/conntrack-socket.ts";
+import type { Runner } from "../../os/process/exec.ts";
+import { failure } from "../../os/process/exec-error.ts";
+import type { RedirectedCall, ToldCalls } from "../../os/tcp/original-destinations.ts";
+import type { GuardPlan, RedirectPlan } from "../plan/plan.ts";
+import { cutSockets, readSockets, type SocketLine } from "./bypasses.ts";
+
+/** `calls`: by the agent's threads. A process that is being replaced has others. */
+export interface KnownConnections extends ToldCalls {
+  /** By `ss -Htnae`. */
+  readonly listed: string;
+  /** This host's addresses. */
+  readonly own: readonly string[];
+}
+
+export interface Forgotten {
+  readonly found: readonly ForgottenConnection[];
+  /** They may be redirected ones, and their ends at the agent are gone or cannot be told apart. */
+  readonly lost: readonly Caller[];
+}
+
+interface Caller {
+  readonly from: End;
+  readonly to: End;
+  readonly socket: SocketLine;
+}
+
+type Guarded = Pick<RedirectPlan, "guard" | "endpoints">;
+
+/** Connections of local programs to what is guarded. The other end of a redirected one is a socket of the agent; one without is older than its port's
+ *  declaration, and goes on as it is. Until all threads have answered, only those are judged that one of them knows: their senders repeat what is dropped,
+ *  and each time the agent looks again. */
+export function findForgotten(known: KnownConnections, plan: Guarded): Forgotten {
+  const sockets = readSockets(known.listed).filter(({ isListening }) => !isListening);
+  const callers = sockets
+    // One that is still connecting has no end at the agent yet, and is not older than the redirect: its first packet may wait for the agent's answer.
+    .filter(({ uid, isConnecting }) => uid !== plan.guard.agentUid && !isConnecting)
+    .map((socket) => ({ from: endOf(socket.local), to: endOf(socket.peer), socket }));
+  const ends = new Map(
+    sockets
+      .filter((socket) => isAtListener(socket, plan.guard))
+      .map(({ local, peer }) => ({ at: endOf(local), from: endOf(peer) }))
+      .map((end) => [`${keyOf(end.at)} ${keyOf(end.from)}`, end]),
+  );
+  const calls = known.calls.filter(({ at, from }) => ends.delete(`${keyOf(at)} ${keyOf(from)}`));
+  const callsBy = Map.groupBy(calls, wayOf);
+
+  const found: ForgottenConnection[] = [];
+  const lost: Caller[] = [];
+  const unknown: Caller[] = [];
+  const { isWhole } = known;
+  for (const [way, those] of Map.groupBy(callers, wayOf)) {
+    const byPort = new Map(callsBy.get(way)?.map((call) => [call.from.port, call]));
+    const left = those.filter((caller) => {
+      const call = byPort.get(caller.from.port);
+      if (call !== undefined) found.push({ ...caller, redirectedTo: call.at });
+      return !byPort.delete(caller.from.port);
+    });
+    const [changed] = byPort.values();
+    if (!isWhole) continue;
+    if (changed === undefined) unknown.push(...left);
+    else if (byPort.size > 1 || left.length > 1) lost.push(...left);
+    else
+      for (const caller of left)
+        found.push({ ...caller, redirectedTo: changed.at, seenFrom: changed.from });
+  }
+  const rest = findByPort(unknown, [...ends.values()], guardedBy(plan, known.own));
+  return { found: [...found, ...rest.found], lost: [...lost, ...rest.lost] };
+}
+
+/** `ends`: of the agent, and it is not known where they were going. */
+function findByPort(
+  callers: readonly Caller[],
+  ends: readonly Pick<RedirectedCall, "at" | "from">[],
+  isGuarded: (caller: Caller) => boolean,
+): Forgotten {
+  const endsBy = Map.groupBy(ends, fromOf);
+  const callersBy = Map.groupBy(callers, fromOf);
+  const found: ForgottenConnection[] = [];
+  const lost: Caller[] = [];
+  const alone: Caller[] = [];
+  for (const [from, those] of callersBy) {
+    const guarded = those.filter(isGuarded);
+    const likely = guarded.length > 0 ? guarded : those;
+    const [end, ...more] = endsBy.get(from) ?? [];
+    if (end === undefined) alone.push(...guarded);
+    else if (more.length + likely.length > 1) lost.push(...likely);
+    else found.push(...likely.map((one) => ({ ...one, redirectedTo: end.at })));
+  }
+  // The end of a caller whose port was changed. It looks older than the redirect, and would go on in plaintext.
+  const strays = ends.filter((end) => !callersBy.has(fromOf(end)));
+  const doubtful = new Set(strays.map(({ from }) => from.address));
+  // So does a caller whose connection the agent has closed: the agent's end and the conntrack entry expire a minute later.
+  for (const caller of alone)
+    if (doubtful.has(caller.from.address) || caller.socket.hasPeerEnded) lost.push(caller);
+    else found.push({ ...caller, redirectedTo: undefined });
+  return { found, lost };
+}
+
+function guardedBy({ guard, endpoints }: Guarded, own: readonly string[]) {
+  const guarded = new Set(endpoints.map(([address, port]) => keyOf({ address, port })));
+  return ({ to }: Caller): boolean =>
+    guarded.has(keyOf(to)) || (guard.tcpPorts.includes(to.port) && own.includes(to.address));
+}
+
+function isAtListener(socket: SocketLine, { agentUid, listenerPorts }: GuardPlan): boolean {
+  const { address, port } = endOf(socket.local);
+  // At these addresses only the agent can have its ports.
+  const isQueued = socket.isUnaccepted && (address === "127.0.0.1" || address === "::1");
+  const isOfAgent = socket.uid === agentUid || isQueued;
+  return isOfAgent && listenerPorts.some(([first, last]) => port >= first && port <= last);
+}
+
+const keyOf = ({ address, port }: End): string => `${address} ${port}`;
+const fromOf = ({ from }: Pick<Caller, "from">): string => keyOf(from);
+/** The same for all connections from one address to one place. */
+const wayOf = ({ from, to }: Omit<Caller, "socket">): string => `${from.address} ${keyOf(to)}`;
+
+/** As ss(8) writes it: `10.0.0.1:80`, `[fd00::1]:80`, `[::ffff:10.0.0.1]:80`. */
+function endOf(text: string): End {
+  const at = text.lastIndexOf(":");
+  const address = text.slice(0, at).replace(/^\[(?:::ffff:(?=[\d.]+\]))?(.*)\]$/, "$1");
+  return { address, port: Number(text.slice(at + 1)) };
+}
+
+export interface Reminded {
+  /** Redirected connections that go on. */
+  readonly told: number;
+  /** Reset, so that their callers connect again. */
+  readonly cut: number;
+}
+
+export async function remindConntrack(
+  conntrack: Pick<ConntrackSocket, "remind" | "knows">,
+  plan: Guarded,
+  known: {
+    readonly own: readonly string[];
+    told(): Promise<ToldCalls>;
+  },
+  runner: Runner,
+): Promise<Result<Reminded, string>> {
+  const look = async (): Promise<Result<Forgotten, string>> => {
+    const argv = ["ss", "-Htnae"];
+    const ran = await runner.run(argv);
+    if (ran.code !== 0) return err(failure(argv, ran));
+    return ok(findForgotten({ listed: ran.stdout, ...(await known.told()), own: known.own }, plan));
+  };
+  const seen = await look();
+  if (!seen.ok) return seen;
+  const { found, lost } = seen.value;
+  const outcomes = found.filter((one) => !isOlder(one)).map((one) => conntrack.remind(one));
+  const told = outcomes.filter((outcome) => outcome === "told").length;
+  const older = await stillOlder(
+    found.filter((one) => isOlder(one) && !conntrack.knows(one)),
+    look,
+  );
+  if (!older.ok) return older;
+  outcomes.push(...older.value.map((one) => conntrack.remind(one)));
+  if (outcomes.length > 0 && outcomes.every((outcome) => outcome === "refused"))
+    return err("the kernel takes no connections (is nf_conntrack_netlink missing?)");
+  const forgotten = lost.filter((caller) => !conntrack.knows(caller));
+  const cut = await cutSockets(
+    forgotten.map(({ socket }) => socket),
+    runner,
+  );
+  return cut.ok ? ok({ told, cut: forgotten.length }) : cut;
+}
+
+const isOlder = ({ redirectedTo }: ForgottenConnection): boolean => redirectedTo === undefined;
+
+/** An older connection goes on in plaintext, so two lists must agree on it. ss reads the sockets one by one: one list can miss the agent's
+ *  end of a connection that begins or ends meanwhile. */
+async function stillOlder(
+  earlier: readonly ForgottenConnection[],
+  look: () => Promise<Result<Forgotten, string>>,
+): Promise<Result<readonly ForgottenConnection[], string>> {
+  if (earlier.length === 0) return ok([]);
+  const later = await look();
+  if (!later.ok) return later;
+  const endsOf = ({ from, to }: ForgottenConnection): string => `${keyOf(from)} ${keyOf(to)}`;
+  const known = new Set(earlier.map(endsOf));
+  return ok(later.value.found.filter((one) => isOlder(one) && known.has(endsOf(one))));
+}

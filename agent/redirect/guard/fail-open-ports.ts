@@ -1,0 +1,108 @@
+// Ports that are open while no agent runs (`whileAgentIsDown: OPEN`): their redirect and their guard are one table that belongs to a child of the
+// agent. The child reads from a pipe of ours, so whatever ends the agent ends the child, and the kernel removes the table at once.
+import { isIpv6Text } from "../../base/net/ip-text.ts";
+import { err, ok, type Result } from "../../base/result.ts";
+import type { Feed, Runner } from "../../os/process/exec.ts";
+import { nftChains } from "../backends/nft.ts";
+import { readTable } from "../backends/nft-kernel.ts";
+import type { RedirectPlan } from "../plan/plan.ts";
+import { GUARD_PRIORITY } from "./host-firewall.ts";
+import { OPENS } from "./ruleset.ts";
+
+const TAKES_MS = 3_000;
+const LOOK_AGAIN_MS = 10;
+
+/** What is in the table, in one line, as `nft -i` reads it. */
+function openText(plan: RedirectPlan): string {
+  const ports = `{ ${plan.guard.openPorts.join(", ")} }`;
+  const refuse = "counter name refused reject with tcp reset";
+  const taken = takenTexts(plan);
+  const hook = (name: "input" | "output"): string =>
+    `type filter hook ${name} priority ${GUARD_PRIORITY[name]}; policy accept;`;
+  const chains = [
+    ...nftChains({ families: plan.families, chains: plan.open }),
+    {
+      name: "refuse_out",
+      type: hook("output"),
+      lines: [
+        `meta skuid ${plan.guard.agentUid} return`,
+        ...taken.map((text) => `${text} return`),
+        `${OPENS} tcp dport ${ports} fib daddr type local ${refuse}`,
+      ],
+    },
+    {
+      name: "refuse_in",
+      type: hook("input"),
+      lines: [
+        ...taken.flatMap((text) => [
+          `${text} socket wildcard 0 return`,
+          `${OPENS} ${text} ${refuse}`,
+        ]),
+        `${OPENS} iifname != "lo" tcp dport ${ports} ${refuse}`,
+      ],
+    },
+  ].map(({ name, type, lines }) => `chain ${name} { ${type} ${lines.join("; ")}; }`);
+  return `{ flags owner; counter refused { }; ${chains.join("; ")}; }`;
+}
+
+const takenTexts = ({ guard }: RedirectPlan): string[] =>
+  guard.taken
+    .filter(([, port, protocol = "tcp"]) => protocol === "tcp" && guard.openPorts.includes(port))
+    .map(
+      ([address, port]) =>
+        `${isIpv6Text(address) ? "ip6" : "ip"} daddr ${address} tcp dport ${port}`,
+    );
+
+export class OpenPorts {
+  readonly #runner: Runner;
+  /** A successor has its own beside ours until we end, and a new one of ours stands before the old one goes. */
+  #made = 0;
+  #feed: Feed | undefined;
+  #text = "";
+
+  constructor(runner: Runner) {
+    this.#runner = runner;
+  }
+
+  /** Undefined: there are no such ports. */
+  get table(): string | undefined {
+    return this.#feed === undefined ? undefined : `ironmesh_open_${process.pid}_${this.#made % 2}`;
+  }
+
+  /** True when anything changed. */
+  async follow(plan: RedirectPlan): Promise<Result<boolean, string>> {
+    const text = plan.open.length === 0 ? "" : openText(plan);
+    if (text === this.#text && (text === "" || this.#feed?.isAlive === true)) return ok(false);
+    const old = this.#feed;
+    this.#text = text;
+    this.#feed = undefined;
+    const made = text === "" ? ok(true) : await this.#make(text);
+    await old?.end();
+    return made;
+  }
+
+  async #make(text: string): Promise<Result<boolean, string>> {
+    this.#made++;
+    const feed = this.#runner.feed(["nft", "-i"]);
+    this.#feed = feed;
+    feed.write(`table inet ${this.table} ${text}`);
+    const startMs = performance.now();
+    while (feed.isAlive && performance.now() - startMs < TAKES_MS) {
+      const view = await readTable(this.#runner, `inet ${this.table}`);
+      if (!view.ok) return view;
+      if (view.value !== undefined) return ok(true);
+      await new Promise((resolve) => setTimeout(resolve, LOOK_AGAIN_MS));
+    }
+    await this.close();
+    return err(
+      `cannot redirect the ports that are OPEN while the agent is down: ${feed.complaint || "nft did not answer"}`,
+    );
+  }
+
+  async close(): Promise<void> {
+    const ended = this.#feed?.end();
+    this.#feed = undefined;
+    this.#text = "";
+    await ended;
+  }
+}

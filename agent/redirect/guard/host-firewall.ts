@@ -1,0 +1,65 @@
+// What the host's own firewall is shown of redirected connections. See docs/decisions/0056-host-firewalls.md.
+
+import { portsText } from "../backends/nft.ts";
+import type { RedirectPlan } from "../plan/plan.ts";
+import { admit } from "./firewalld.ts";
+
+export interface GuardChain {
+  readonly name: string;
+  readonly hook: string;
+  readonly rules: readonly string[];
+}
+
+export type MakeRule = (text: string, why: string) => string;
+
+/** The guard judges packets before they are shown to others: where it is, they carry the agent's port. */
+export const GUARD_PRIORITY = { input: -310, output: -99 };
+const SHOWN_PRIORITY = { input: -309, output: -98 };
+/** Behind all filter rules, and before the nat chains of the same hook. */
+const SHOWN_UNTIL = 98;
+
+/** How the names of these chains begin. They ask no set, and are there at once when the guard is made anew. */
+export const SHOWN = "shown";
+
+/** The host's own filter rules speak of the address and port that a caller asked for, not of the agent's. So a redirected packet carries these while it
+ *  passes those rules, and the agent's again behind them. */
+export function shownChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] {
+  const { listenerPorts, containerPort } = guard;
+  const listeners = portsText(listenerPorts);
+  const all = portsText([...listenerPorts, [containerPort, containerPort]]);
+  const asked = "ct direction original";
+  const show = ["ip", "ip6"].map((ip) =>
+    rule(
+      `tcp dport ${listeners} ${asked} ${ip} daddr set ct original ${ip} daddr tcp dport set ct original proto-dst`,
+      "the port asked for",
+    ),
+  );
+  const hide = ["ip", "ip6"].map((ip) =>
+    rule(
+      `${asked} meta l4proto tcp ct reply proto-src ${all} ${ip} daddr set ct reply ${ip} saddr tcp dport set ct reply proto-src`,
+      "the port redirected to",
+    ),
+  );
+  // Firewalls drop what came for another machine's address: ufw does before it looks at any rule of its user.
+  const showContainers = ["ip", "ip6"].flatMap((ip) => {
+    const called = `${ip} version ${ip === "ip" ? 4 : 6} tcp dport ${containerPort} ${asked}`;
+    return [
+      rule(`${called} ${ip} daddr set ct original ${ip} daddr`, "containers"),
+      rule(`${called} fib daddr type != local ${ip} daddr set ct reply ${ip} saddr return`, ""),
+      rule(`${called} tcp dport set ct original proto-dst`, ""),
+    ];
+  });
+  const byLoopback = rule('iif "lo" return', "judged on its way out");
+  const otherwise = rule("ct status & dnat == 0 return", "all other packets");
+  const chain = (name: string, hook: string, priority: number, rules: string[]): GuardChain => ({
+    name: `${SHOWN}_${name}`,
+    hook: `type filter hook ${hook} priority ${priority}; policy accept;`,
+    rules,
+  });
+  return [
+    chain("in", "input", SHOWN_PRIORITY.input, [byLoopback, otherwise, ...show, ...showContainers]),
+    chain("in_end", "input", SHOWN_UNTIL, [byLoopback, ...admit(rule), otherwise, ...hide]),
+    chain("out", "output", SHOWN_PRIORITY.output, [otherwise, ...show]),
+    chain("out_end", "output", SHOWN_UNTIL, [otherwise, ...hide]),
+  ];
+}

@@ -1,0 +1,99 @@
+import { expect, test } from "bun:test";
+import { baseIn } from "../../base/format/nft-listing.ts";
+import { nftText } from "../backends/nft.ts";
+import type { AddressPort } from "../plan/input.ts";
+import type { RedirectPlan } from "../plan/plan.ts";
+import { COMMAND_BYTES_MAX, type GuardForm, guardChains, guardCommands } from "./ruleset.ts";
+
+const planOf = (endpoints: readonly AddressPort[], tcpPorts: readonly number[]): RedirectPlan => ({
+  ...{ backend: "nft", variant: "default", families: ["ip", "ip6"] },
+  ...{
+    chains: [],
+    endpoints,
+    resolvers: ["10.0.0.53"],
+    routes: [],
+    marks: [],
+    loopbackUdpPorts: [],
+    open: [],
+  },
+  guard: {
+    agentUid: 4_294_967_294,
+    tcpPorts,
+    udpPorts: tcpPorts,
+    openPorts: [],
+    listenerPorts: [
+      [15_001, 15_001],
+      [15_101, 15_199],
+      [15_006, 15_006],
+    ],
+    containerPort: 15_007,
+    askedPorts: [],
+    containerBridges: [],
+    hasUdp: true,
+    vip4: "240.240.0.0/16",
+    vip6: "2001:2::/48",
+    taken: [["10.0.0.20", 8080]],
+  },
+});
+const many = Array.from(
+  { length: 3_000 },
+  (_, i): AddressPort => [`2001:db8:aaaa:bbbb:cccc:dddd:eeee:${i.toString(16)}`, 65_000, "tcp"],
+);
+
+test("every command goes through a pipe in one piece, however many ports and endpoints there are", () => {
+  const ports = Array.from({ length: 1_500 }, (_, i) => 20_000 + i);
+  for (const form of ["held", "copy", "plain"] as GuardForm[]) {
+    const commands = guardCommands(planOf(many, ports), form, undefined);
+    for (const [i, command] of commands.entries()) {
+      if (i > 0) expect(command.length).toBeLessThan(COMMAND_BYTES_MAX);
+      expect(command).not.toContain("\n");
+    }
+    const told = commands.join(" ");
+    expect(many.every(([address]) => told.includes(`${address} . tcp . 65000`))).toBe(true);
+    expect(ports.every((port) => told.includes(` ${port}`))).toBe(true);
+    expect(told).not.toMatch(/\b(\d+)-\1\b/); // nft before 1.0 refuses a range of one port
+  }
+});
+
+test("what differs by elements alone is mended by elements alone", () => {
+  const plan = planOf([["10.0.0.1", 80]], [8080, 9090]);
+  const skeleton = guardCommands(plan, "held", undefined).slice(0, 2).join(" ");
+  const chains = new Map<string, string[]>();
+  for (const [, chain = "", rules = ""] of skeleton.matchAll(/chain (\w+) \{ (.*?"); \}/g))
+    chains.set(
+      chain,
+      [...rules.matchAll(/ironmesh:(\w{8})/g)].map(([, stamp = ""]) => stamp),
+    );
+  const sets = new Map([
+    ["tcp_ports", new Set(["8080", "22"])],
+    ["udp_ports", new Set(["8080", "9090"])],
+    ["endpoints_ip", new Set(["10.0.0.1 . tcp . 80"])],
+    ["taken_ip", new Set(["10.0.0.20 . tcp . 8080"])],
+  ]);
+  const bases = new Map(guardChains(plan, "held").map(({ name, hook }) => [name, baseIn(hook)]));
+  const view = { isDormant: false, bases, chains, sets };
+  expect(guardCommands(plan, "held", view)).toEqual([
+    "add element inet ironmesh_guard tcp_ports { 9090 }",
+    "delete element inet ironmesh_guard tcp_ports { 22 }",
+  ]);
+  const isReplaced = (hook: string, isDormant = false): boolean | undefined => {
+    const changed = { ...view, isDormant, bases: new Map(bases).set("hook_in", baseIn(hook)) };
+    return guardCommands(plan, "held", changed)[0]?.startsWith("delete table");
+  };
+  expect(isReplaced("type filter hook input priority -310;")).toBe(false);
+  expect(isReplaced("type filter hook input priority raw - 10; policy accept;")).toBe(false);
+  expect(isReplaced("type filter hook input priority -310; policy accept;", true)).toBe(true);
+  expect(isReplaced("type filter hook input priority 0; policy accept;")).toBe(true);
+  // A rule that is not ours, or of another version: all is made anew.
+  chains.get("hook_in")?.push("foreign");
+  expect(guardCommands(plan, "held", view)[0]).toStartWith(
+    "delete table inet ironmesh_guard; table inet ironmesh_guard { flags owner; ",
+  );
+});
+
+test("it knows as many callers as the redirect does, so no answer to one of them leaves in plaintext", () => {
+  const plan = planOf([], [8080]);
+  const sizes = (text: string): readonly string[] =>
+    [...text.matchAll(/set callers_\w+ \{[^}]*size (\d+)/g)].map(([, size = ""]) => size);
+  expect(sizes(guardCommands(plan, "held", undefined).join())).toEqual(sizes(nftText(plan)));
+});

@@ -1,0 +1,464 @@
+// The guard in nft's words. It refuses what the redirect should have taken and did not, whatever state conntrack and the nat chains are
+// in, so it looks at the packet itself: a redirected one carries the agent's port by the time the guard sees it.
+// Its rules never change, only the elements of its sets do. See docs/decisions/0041-guard.md.
+import { isIpv6Text } from "../../base/net/ip-text.ts";
+import { nftElement, portsText } from "../backends/nft.ts";
+import { hookDifferences } from "../backends/nft-hooks.ts";
+import type { TableView } from "../backends/nft-kernel.ts";
+import type { AddressPort } from "../plan/input.ts";
+import type { RedirectPlan } from "../plan/plan.ts";
+import {
+  ANSWER_MARK,
+  APP_MARK,
+  CALLERS_MAX,
+  CALLERS_SECONDS,
+  DNS_MARK,
+  hex,
+  UDP_MARK,
+  UDP_MASK,
+  UNREACHABLE_MARK,
+} from "../plan/rules.ts";
+import { comment, readStamp } from "../plan/stamp.ts";
+import { ASKED_SETS, admittedSets, askingChains, isAsked, keepAsked } from "./firewalld.ts";
+import {
+  GUARD_PRIORITY,
+  type GuardChain,
+  type MakeRule,
+  SHOWN,
+  shownChains,
+} from "./host-firewall.ts";
+import { sessionChains } from "./udp-sessions.ts";
+
+/**
+ * held   belongs to the process that made it (`flags owner`, Linux 5.12): `nft flush ruleset` leaves it alone
+ * copy   stands beside it in case that process dies; hooked in as nat, so the kernel asks it about first packets only, and about apps' answers by UDP
+ * plain  takes the place of both where the kernel or nft knows no owners
+ */
+export type GuardForm = "held" | "copy" | "plain";
+
+export const GUARD_TABLE: Record<GuardForm, string> = {
+  held: "inet ironmesh_guard",
+  copy: "inet ironmesh_guard_copy",
+  plain: "inet ironmesh_guard",
+};
+
+/** What a pipe takes in one piece (PIPE_BUF): the holder reads its commands from one. Only the rules themselves, which must change at once, are longer. */
+export const COMMAND_BYTES_MAX = 4_096;
+
+/** A first packet, whatever else it carries. With conntrack flushed, later packets of a redirected connection find no socket at the
+ *  app's port, so the kernel answers them with a reset without our help. */
+export const OPENS = "tcp flags & (syn | ack) == syn";
+
+export const GUARD_SETS = {
+  tcp_ports: "type inet_service;",
+  udp_ports: "type inet_service;",
+  endpoints_ip: "type ipv4_addr . inet_proto . inet_service; size 65536;",
+  endpoints_ip6: "type ipv6_addr . inet_proto . inet_service; size 65536;",
+  taken_ip: "type ipv4_addr . inet_proto . inet_service;",
+  taken_ip6: "type ipv6_addr . inet_proto . inet_service;",
+  ...ASKED_SETS,
+} as const;
+export type GuardSet = keyof typeof GUARD_SETS;
+
+/** Who was refused lately, by address and the port asked for: what the agent's log tells. Full, it forgets nobody and refuses as before. */
+export const REFUSED_SETS = {
+  refused_ip: "type ipv4_addr . inet_service;",
+  refused_ip6: "type ipv6_addr . inet_service;",
+} as const;
+/** In whose names the agent sends datagrams to apps. The redirect leads the answers back to it; without its rules they would leave in plaintext. */
+const CALLER_SETS = {
+  callers_ip: "type ipv4_addr . inet_service;",
+  callers_ip6: "type ipv6_addr . inet_service;",
+} as const;
+
+/** How long an entry lasts. */
+export const REFUSED_SECONDS = 3_600;
+const REFUSED_MAX = 1_024;
+/** Answered a second; the rest of a flood is counted and dropped, which costs less than a closed port's answer. */
+const REFUSALS_MAX = 1_000;
+
+/** The kernel reports that a quota is used up, in this case by the first packet: how it tells that something was refused. Reset, it reports the next one. */
+export const BELL = "bell";
+
+/** Conntrack's label (of 128) on connections to a declared port of this host, put there before any program's nat rules. A container's published
+ *  port has another address and port behind them. */
+const LABEL = 97;
+
+/** The copy comes right after the redirect, and before the connection enters conntrack. */
+const HOOKS: Record<GuardForm, readonly [input: string, output: string]> = {
+  held: hooksOf("filter", GUARD_PRIORITY),
+  plain: hooksOf("filter", GUARD_PRIORITY),
+  copy: hooksOf("nat", { input: 99, output: -99 }),
+};
+
+function hooksOf(type: string, priority: typeof GUARD_PRIORITY): [string, string] {
+  const text = (hook: "input" | "output"): string =>
+    `type ${type} hook ${hook} priority ${priority[hook]}; policy accept;`;
+  return [text("input"), text("output")];
+}
+
+export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
+  const [input, output] = HOOKS[form];
+  const rule = (text: string, why: string): string =>
+    `${text} comment "${comment(`${form} ${text}`, why)}"`;
+  // The kernel runs nat chains only while something on the host uses conntrack; after a flush this rule may be all there is.
+  const conntrack = form === "copy" ? [rule("ct state established return", "keeps conntrack")] : [];
+  const udp = plan.guard.hasUdp ? udpRules(plan, form, rule) : undefined;
+  return [
+    ...(form === "copy" ? [] : [repeatChain(rule)]),
+    {
+      name: "refuse",
+      hook: "",
+      rules: [
+        ...(form === "copy" ? [] : [rule("tcp flags & syn == 0 goto repeat", "")]),
+        rule(
+          `counter name refused limit rate over ${REFUSALS_MAX}/second burst ${REFUSALS_MAX} packets drop`,
+          "a flood",
+        ),
+        rule(`quota name ${BELL}`, "wakes the agent"),
+        rule("update @refused_ip { ip saddr . th dport }", "who"),
+        rule("update @refused_ip6 { ip6 saddr . th dport }", "who"),
+        rule("meta l4proto tcp reject with tcp reset", "not redirected"),
+        rule("drop", ""),
+      ],
+    },
+    ...takenChain(plan, rule),
+    { name: "local", hook: "", rules: localRules(plan, form, rule) },
+    ...(form === "copy" ? copiedAnswers(plan, rule) : forgottenChains(plan, rule)),
+    ...(udp?.called ?? []),
+    ...(plan.resolvers.length > 0 ? [namesChain(rule)] : []),
+    ...(form === "copy" ? [] : [...containerChains(plan, rule), ...shownChains(plan, rule)]),
+    ...(form === "copy" ? [] : askingChains(plan, rule, toTaken(plan, rule, "return"))),
+    ...(form === "held" ? sessionChains(plan, rule, toTaken(plan, rule, "return")) : []),
+    {
+      name: "hook_out",
+      hook: output,
+      rules: [
+        ...conntrack,
+        rule(`${OPENS} goto local`, ""),
+        ...(form === "copy" ? [] : [rule(FORGOTTEN, "")]),
+        ...(udp?.output ?? []),
+      ],
+    },
+    {
+      name: "hook_in",
+      hook: input,
+      rules: [
+        ...toTaken(plan, rule, "goto taken"),
+        // What comes by loopback was judged on its way out, where its sender is known.
+        rule('iif "lo" meta l4proto tcp return', ""),
+        ...isAsked(rule),
+        rule(`iif != "lo" ${OPENS} tcp dport @tcp_ports goto refuse`, "workloads"),
+        ...(plan.resolvers.length > 0 ? [rule(NAMES, "names")] : []),
+        ...(udp?.input ?? []),
+      ],
+    },
+  ];
+}
+
+/** On flows of datagrams that the agent answered. If the program has closed its socket, the kernel, or a container's, refuses a late answer by an ICMP error.
+ *  That goes to the server's host, and quotes the answer in plaintext. */
+const ANSWERED = 99;
+/** Names that nft knows by itself: small hosts have no /etc/protocols. */
+const QUOTING = `meta l4proto { icmp, icmpv6 } ct label ${ANSWERED} drop`;
+/** Not the answers to it. */
+const LABELLED_DATAGRAM = `meta l4proto udp ct label ${LABEL} ct direction original goto refuse`;
+
+const NAMES = `meta l4proto udp iif "lo" th dport 53 meta mark ${hex(DNS_MARK)} goto names`;
+
+/** Where another program listens than the workload that declared the port. Older kernels do not know the words, so they are there only when needed. */
+const toTaken = ({ guard }: RedirectPlan, rule: MakeRule, verdict: string): string[] =>
+  guard.taken.length === 0
+    ? []
+    : ["ip", "ip6"].map((family) =>
+        rule(`${family} daddr . meta l4proto . th dport @taken_${family} ${verdict}`, ""),
+      );
+
+/** If its socket is gone, the workload's own may answer there by now: the kernel knows before the agent does. */
+const takenChain = ({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] =>
+  guard.taken.length === 0
+    ? []
+    : [
+        {
+          name: "taken",
+          hook: "",
+          rules: [
+            rule("socket wildcard 0 return", "another program"),
+            rule(`${OPENS} goto refuse`, ""),
+            rule("meta l4proto udp goto refuse", ""),
+          ],
+        },
+      ];
+
+/** While the DNS lease of an agent that just died still stands: a query that is dropped is sent again, one that is refused is not. */
+const namesChain = (rule: MakeRule): GuardChain => ({
+  name: "names",
+  hook: "",
+  rules: [rule("socket transparent 1 return", "the agent answers"), rule("drop", "it is gone")],
+});
+
+/** What the host merely routes for others carries no label. */
+function containerChains(plan: RedirectPlan, rule: MakeRule): GuardChain[] {
+  const { guard } = plan;
+  const labels = [
+    ...toTaken(plan, rule, "return"),
+    ...(guard.hasUdp ? ["tcp", "udp"] : ["tcp"]).map((protocol) =>
+      rule(
+        `${protocol} dport @${protocol}_ports fib daddr type local ct label set ${LABEL}`,
+        "workloads",
+      ),
+    ),
+  ];
+  const nat = (hook: string): string => `type nat hook ${hook} priority -102; policy accept;`;
+  return [
+    {
+      name: "label_out",
+      hook: nat("output"),
+      rules: [rule(`meta skuid ${guard.agentUid} return`, "the agent itself"), ...labels],
+    },
+    { name: "label_in", hook: nat("prerouting"), rules: [...keepAsked(rule), ...labels] },
+    {
+      name: "hook_forward",
+      hook: "type filter hook forward priority -1; policy accept;",
+      rules: [
+        rule(`${OPENS} ct label ${LABEL} goto refuse`, "containers"),
+        ...(guard.hasUdp
+          ? [rule(LABELLED_DATAGRAM, "containers"), rule(QUOTING, "quotes an answer")]
+          : []),
+      ],
+    },
+  ];
+}
+
+/** Later packets of connections that conntrack does not know, or not any more: nobody redirects them. A reset may pass, since it carries nothing. */
+const FORGOTTEN = "tcp flags & (syn | rst) == 0 ct state new,invalid goto forgotten";
+
+/** They are dropped, not refused: the agent tells conntrack of the connection again (conntrack-restore.ts), and the sender repeats them. */
+function forgottenChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] {
+  // The last one takes what comes from other hosts, whose sockets are not here to be found.
+  const listeners = portsText(guard.listenerPorts.slice(0, -1));
+  return [
+    {
+      name: "forgotten",
+      hook: "",
+      rules: [rule(`tcp sport ${listeners} goto repeat`, "the agent"), rule("goto local", "")],
+    },
+  ];
+}
+
+const repeatChain = (rule: MakeRule): GuardChain => ({
+  name: "repeat",
+  hook: "",
+  rules: [
+    rule("counter name forgotten", ""),
+    rule(`quota name ${BELL}`, "wakes the agent"),
+    rule("drop", ""),
+  ],
+});
+
+function localRules(plan: RedirectPlan, form: GuardForm, rule: MakeRule): string[] {
+  const { guard } = plan;
+  const container = `ct label ${LABEL} tcp dport != ${portsText(guard.listenerPorts)} goto refuse`;
+  return [
+    rule(`meta skuid ${guard.agentUid} return`, "the agent itself"),
+    rule(
+      `${OPENS} meta mark ${hex(UNREACHABLE_MARK)} reject with icmpx type host-unreachable`,
+      "the host called is away",
+    ),
+    // An app's socket for one of the agent's calls has its mark. Disconnected (connect(2), AF_UNSPEC), it could call any port of this host by an address
+    // that is not the host's.
+    rule(`${OPENS} meta mark ${hex(APP_MARK)} goto refuse`, "used again"),
+    ...toTaken(plan, rule, "return"),
+    ...(form === "copy" ? [] : [rule(container, "containers")]),
+    rule("tcp dport @tcp_ports fib daddr type local goto refuse", "workloads"),
+    rule("ip daddr . meta l4proto . th dport @endpoints_ip goto refuse", "mesh endpoints"),
+    rule("ip6 daddr . meta l4proto . th dport @endpoints_ip6 goto refuse", "mesh endpoints"),
+    rule(`ip daddr ${guard.vip4} goto refuse`, "virtual IPs"),
+    rule(`ip6 daddr ${guard.vip6} goto refuse`, "virtual IPs"),
+  ];
+}
+
+function answerRules({ guard, families }: RedirectPlan, rule: MakeRule): string[] {
+  const mark = hex(APP_MARK);
+  const byAgent = `meta skuid ${guard.agentUid} meta mark ${mark}`;
+  return families.flatMap((ip) => [
+    rule(`${byAgent} update @callers_${ip} { ${ip} saddr . th sport }`, "callers"),
+    rule(
+      `udp sport @udp_ports meta mark != ${mark} ${ip} daddr . th dport @callers_${ip} drop`,
+      "answers to callers",
+    ),
+  ]);
+}
+
+/** An answer is no first packet, so a nat chain never sees it. */
+const copiedAnswers = (plan: RedirectPlan, rule: MakeRule): GuardChain[] =>
+  plan.guard.hasUdp
+    ? [
+        {
+          name: "answers",
+          hook: hooksOf("filter", GUARD_PRIORITY)[1],
+          rules: [rule("meta l4proto != udp return", ""), ...answerRules(plan, rule)],
+        },
+      ]
+    : [];
+
+/** Datagrams keep their port when they are redirected: on their way out they carry a mark, and they arrive at a transparent socket. */
+function udpRules(
+  plan: RedirectPlan,
+  form: GuardForm,
+  rule: MakeRule,
+): { called: GuardChain[]; output: string[]; input: string[] } {
+  const { guard, resolvers } = plan;
+  const marked = `meta mark & ${hex(UDP_MASK)} == ${hex(UDP_MARK)}`;
+  const sent = [
+    ...(form === "copy"
+      ? []
+      : [
+          ...answerRules(plan, rule),
+          rule(`meta mark ${hex(ANSWER_MARK)} ct label set ${ANSWERED}`, "answers to programs"),
+        ]),
+    rule(`meta skuid ${guard.agentUid} return`, "the agent itself"),
+    ...toTaken(plan, rule, "return"),
+    rule(`${marked} return`, "redirected"),
+    // A user's tools may set marks (mtr, ping -m), so this one counts only where the chain `names` looks again.
+    ...(resolvers.length > 0
+      ? [rule(`th dport 53 meta mark ${hex(DNS_MARK)} return`, "redirected names")]
+      : []),
+    ...(form === "copy" ? [] : [rule(LABELLED_DATAGRAM, "containers")]),
+    rule("udp dport @udp_ports fib daddr type local goto refuse", "workloads"),
+    // Broadcast, multicast and anycast addresses are not of type local, and loopback delivers them too.
+    rule('udp dport @udp_ports oif "lo" goto refuse', "workloads"),
+    rule("ip daddr . meta l4proto . th dport @endpoints_ip goto refuse", "mesh endpoints"),
+    rule("ip6 daddr . meta l4proto . th dport @endpoints_ip6 goto refuse", "mesh endpoints"),
+  ];
+  const arrived = [
+    rule("socket transparent 1 return", "redirected"),
+    rule(`iifname "lo" ${marked} goto refuse`, "half of the redirect is gone"),
+    rule('iifname "lo" return', "judged on its way out"),
+    rule("ct direction reply return", "answers to workloads"),
+    rule("udp dport @udp_ports goto refuse", "workloads"),
+  ];
+  return {
+    called: [
+      { name: "udp_sent", hook: "", rules: sent },
+      { name: "udp_arrived", hook: "", rules: arrived },
+    ],
+    output: [
+      rule("meta l4proto udp goto udp_sent", ""),
+      ...(form === "copy" ? [] : [rule(QUOTING, "quotes an answer")]),
+    ],
+    input: [rule("meta l4proto udp goto udp_arrived", "")],
+  };
+}
+
+/** The guard made anew, with its sets still empty. The kernel enters no chain that asks them before the second line, and the copy stands meanwhile. */
+function skeleton(plan: RedirectPlan, form: GuardForm, isThere: boolean): string[] {
+  const table = GUARD_TABLE[form];
+  const flags = form === "held" ? ["flags owner"] : [];
+  // A chain must stand before another one names it.
+  const chains = guardChains(plan, form);
+  const isEntered = ({ name, hook }: GuardChain): boolean => hook !== "" && !name.startsWith(SHOWN);
+  const textOf = ({ name, hook, rules }: GuardChain): string =>
+    `chain ${name} { ${hook} ${rules.join("; ")}; }`;
+  const called = [
+    ...["counter refused { }", "counter forgotten { }", `quota ${BELL} { over 1 bytes }`],
+    ...Object.entries(GUARD_SETS).map(([name, type]) => `set ${name} { ${type} }`),
+    ...Object.entries(REFUSED_SETS).map(
+      ([name, type]) =>
+        `set ${name} { ${type} size ${REFUSED_MAX}; flags dynamic,timeout; timeout ${REFUSED_SECONDS}s; }`,
+    ),
+    ...Object.entries(CALLER_SETS).map(
+      ([name, type]) =>
+        `set ${name} { ${type} size ${CALLERS_MAX}; flags dynamic,timeout; timeout ${CALLERS_SECONDS}s; }`,
+    ),
+    ...admittedSets(),
+    ...chains.filter((chain) => !isEntered(chain)).map(textOf),
+  ];
+  const entered = chains.filter(isEntered).map(textOf);
+  return [
+    `${isThere ? `delete table ${table}; ` : ""}table ${table} { ${[...flags, ...called].join("; ")}; }`,
+    `table ${table} { ${[...flags, ...entered].join("; ")}; }`,
+  ];
+}
+
+function hasSkeleton(plan: RedirectPlan, form: GuardForm, view: TableView | undefined): boolean {
+  const planned = guardChains(plan, form);
+  return (
+    view !== undefined &&
+    view.chains.size === planned.length &&
+    hookDifferences(GUARD_TABLE[form], planned, view).length === 0 &&
+    planned.every(
+      ({ name, rules }) => view.chains.get(name)?.join() === rules.map(readStamp).join(),
+    )
+  );
+}
+
+function plannedElements(plan: RedirectPlan): Record<GuardSet, readonly string[]> {
+  return {
+    tcp_ports: plan.guard.tcpPorts.map((port) => `${port}`),
+    udp_ports: plan.guard.udpPorts.map((port) => `${port}`),
+    endpoints_ip: elementsOf(plan.endpoints, false),
+    endpoints_ip6: elementsOf(plan.endpoints, true),
+    taken_ip: elementsOf(plan.guard.taken, false),
+    taken_ip6: elementsOf(plan.guard.taken, true),
+    asked_ports: plan.guard.askedPorts.map((port) => `${port}`),
+    bridges: plan.guard.containerBridges,
+  };
+}
+
+/** What leads from `view` to the plan, each line but the skeleton within COMMAND_BYTES_MAX; none: it is as planned. */
+export function guardCommands(
+  plan: RedirectPlan,
+  form: GuardForm,
+  view: TableView | undefined,
+): string[] {
+  const isKept = hasSkeleton(plan, form, view);
+  const planned = plannedElements(plan);
+  const elements = (Object.keys(GUARD_SETS) as GuardSet[]).flatMap((set) => {
+    const now = (isKept ? view?.sets.get(set) : undefined) ?? new Set<string>();
+    const wanted = new Set(planned[set]);
+    const missing = [...wanted].filter((one) => !now.has(one));
+    const surplus = [...now].filter((one) => !wanted.has(one));
+    const name = `element ${GUARD_TABLE[form]} ${set}`;
+    // An interface may be called `bridge`, which is a word of nft's own.
+    const texts = (some: readonly string[]): readonly string[] =>
+      set === "bridges" ? some.map((one) => `"${one}"`) : some;
+    return [
+      ...linesOf(`add ${name}`, texts(missing)),
+      ...linesOf(`delete ${name}`, texts(surplus)),
+    ];
+  });
+  return isKept ? elements : [...skeleton(plan, form, view !== undefined), ...elements];
+}
+
+export const endpointCommands = (
+  verb: "add" | "delete",
+  endpoints: readonly AddressPort[],
+  form: GuardForm,
+): string[] =>
+  ([false, true] as const).flatMap((isIpv6) => {
+    const set = isIpv6 ? "endpoints_ip6" : "endpoints_ip";
+    const elements = elementsOf(endpoints, isIpv6);
+    const lines = (word: string): string[] =>
+      linesOf(`${word} element ${GUARD_TABLE[form]} ${set}`, elements);
+    // nft refuses to delete what is not there, so it is added first.
+    return [...lines("add"), ...(verb === "delete" ? lines("delete") : [])];
+  });
+
+const elementsOf = (endpoints: readonly AddressPort[], isIpv6: boolean): string[] =>
+  endpoints
+    .filter(([address]) => isIpv6Text(address) === isIpv6)
+    .map(([address, port, protocol = "tcp"]) => nftElement(address, protocol, port));
+
+function linesOf(command: string, elements: readonly string[]): string[] {
+  const lines: string[] = [];
+  let line = "";
+  for (const element of elements) {
+    if (line !== "" && command.length + line.length + element.length + 8 > COMMAND_BYTES_MAX) {
+      lines.push(`${command} { ${line} }`);
+      line = "";
+    }
+    line += line === "" ? element : `, ${element}`;
+  }
+  return line === "" ? lines : [...lines, `${command} { ${line} }`];
+}

@@ -1,0 +1,66 @@
+// Plaintext connections that are older than their port's declaration: reset where the port is STRICT, otherwise left to end by themselves.
+import type { Log } from "../base/log.ts";
+import type { Result } from "../base/result.ts";
+import type { InboundPort, Snapshot } from "../policy/snapshot.ts";
+import type { Bypass, Guarded } from "./guard/bypasses.ts";
+
+export interface OldConnectionsDeps {
+  readonly log: Log;
+  cut(
+    guarded: Guarded,
+  ): Promise<Result<{ readonly cut: number; readonly left: readonly Bypass[] }, string>>;
+}
+
+export class OldConnections {
+  readonly #deps: OldConnectionsDeps;
+  /** The strict ports without any. */
+  #done: readonly number[] = [];
+  /** Places of other programs. */
+  #taken: readonly string[] = [];
+
+  constructor(deps: OldConnectionsDeps) {
+    this.#deps = deps;
+  }
+
+  /** Call when redirect and guard stand, so that no further one begins. `isAfterGap`: some may have begun meanwhile. */
+  async follow(snapshot: Snapshot, isAfterGap: boolean): Promise<void> {
+    const { log, cut } = this.#deps;
+    const strict = portsOf(snapshot).strict;
+    const { taken = [] } = snapshot.host;
+    // The app may have begun to listen where another program was, a moment before it was guarded there.
+    const isFreed = this.#taken.some((place) => !taken.includes(place));
+    this.#taken = taken;
+    const isNew = (port: number): boolean => isAfterGap || isFreed || !this.#done.includes(port);
+    const ports = strict.filter(isNew);
+    this.#done = strict;
+    if (ports.length === 0) return;
+    const done = await cut({ ports, taken });
+    if (!done.ok) {
+      log.warn("cannot look for plaintext connections to STRICT ports", { reason: done.error });
+      return;
+    }
+    const { cut: count, left } = done.value;
+    if (count > 0)
+      log.info("reset plaintext connections that were open before their port became STRICT", {
+        connections: count,
+      });
+    if (left.length > 0)
+      log.warn("cannot reset plaintext connections to STRICT ports: restart the app to end them", {
+        connections: left.length,
+        from: left.slice(0, 5).map(({ caller }) => caller),
+      });
+  }
+}
+
+/** App ports for TCP, by whether all that leads to them must be encrypted. */
+export function portsOf({ workloads }: Snapshot): {
+  readonly strict: readonly number[];
+  readonly others: readonly number[];
+} {
+  const ports = workloads.flatMap((workload) => workload.ports.filter(isTcp));
+  const others = new Set(ports.filter(({ mtls }) => mtls !== "strict").map((one) => one.appPort));
+  const strict = new Set(ports.map((one) => one.appPort).filter((port) => !others.has(port)));
+  return { strict: [...strict], others: [...others] };
+}
+
+const isTcp = ({ protocol }: InboundPort): boolean => protocol !== "udp";

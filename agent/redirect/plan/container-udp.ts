@@ -1,0 +1,77 @@
+// Datagrams of containers to declared UDP ports, as udp.ts has them of the host's own programs. A mark leads them to this host, TPROXY to the agent. Only
+// nft can do that for containers (see planBridged() in udp.ts).
+// Who sends is known by address. No answer proves it, so it must at least belong to the network behind the bridge.
+
+import { arrived, tried } from "./containers.ts";
+import type { RedirectInput } from "./input.ts";
+import { dnsPorts, local, rangesOf, udp } from "./parts.ts";
+import { type Chain, CONTAINER_MARK, type Match, type Rule, type Verdict } from "./rules.ts";
+
+const isCarried = ({ backend, containerBridges }: RedirectInput): boolean =>
+  backend === "nft" && containerBridges.length > 0;
+
+const markOf = ({ containerPort }: RedirectInput): number => CONTAINER_MARK + containerPort;
+
+/** Where TPROXY is asked. */
+export const fromContainers = (input: RedirectInput): Rule[] =>
+  isCarried(input)
+    ? [
+        {
+          matches: [udp, { is: "not_in_loopback" }, { is: "marked", mark: markOf(input) }],
+          verdict: { is: "tproxy", port: input.containerPort },
+          why: "datagrams of containers",
+        },
+      ]
+    : [];
+
+/** Entered before TPROXY is asked: of chains with the same hook and priority, the kernel enters the last one first. */
+export function planContainerDatagrams(input: RedirectInput, withDns: boolean): Chain[] {
+  if (!isCarried(input)) return [];
+  const mark = { is: "mark", mark: markOf(input) } as const;
+  const apps = rangesOf(input.workloads.flatMap((workload) => workload.udpPorts ?? []));
+  const take = (verdict: Verdict, why: string, ...matches: readonly Match[]): Rule[] =>
+    input.containerBridges.map((name) => ({
+      // What a published port answers is none of the container's calls.
+      matches: [
+        { is: "in_interface", name },
+        udp,
+        { is: "asks" },
+        { is: "comes_back" },
+        ...matches,
+      ],
+      verdict,
+      why,
+    }));
+  const names: Rule = {
+    matches: [udp, dnsPorts, { is: "in_set", set: "dns" }],
+    verdict: { is: "return" },
+    why: "names are the chain dns_containers",
+  };
+  const toOthers = { is: "call", chain: "udp_containers_in" } as const;
+  return [
+    {
+      name: "udp_containers_in",
+      table: "mangle",
+      entry: undefined,
+      rules: tried("datagrams", mark),
+    },
+    {
+      name: "udp_containers",
+      table: "mangle",
+      entry: { hook: "prerouting", matches: [udp, { is: "not_in_loopback" }] },
+      rules: [
+        ...(withDns ? [names] : []),
+        ...take(toOthers, "virtual IPs and mesh endpoints", { is: "in_set", set: "endpoints" }),
+        ...(apps.length > 0
+          ? take(mark, "workloads of this host", { is: "to_ports", ports: apps }, local)
+          : []),
+      ],
+    },
+    {
+      name: "udp_arrivals",
+      table: "last",
+      entry: { hook: "input", matches: [udp, { is: "not_in_loopback" }] },
+      rules: arrived("datagrams", [udp, { is: "marked", mark: markOf(input) }]),
+    },
+  ];
+}

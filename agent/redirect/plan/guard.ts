@@ -1,0 +1,186 @@
+// Chains that refuse: answers from our ports that are not ours, and, where the host has no nft, what the redirect should have taken.
+import type { RedirectInput } from "./input.ts";
+import { unreachable } from "./nfqueue.ts";
+import {
+  appPorts,
+  dnsPorts,
+  exempt,
+  leaveTaken,
+  listenerPorts,
+  local,
+  ownerRules,
+  rangesOf,
+  tcp,
+  udp,
+} from "./parts.ts";
+import {
+  APP_MARK,
+  type Chain,
+  DNS_MARK,
+  type Match,
+  type Rule,
+  UDP_MARK,
+  UDP_MASK,
+} from "./rules.ts";
+import { udpPorts } from "./udp.ts";
+
+/** Only the handshake's answer is judged: a closed socket's last bytes and a kernel's RST carry no owner and must pass. On the
+ *  wildcard ports an answer without any socket (a SYN cookie) passes too, or a flood would cut the agent off. */
+export function planGuard(input: RedirectInput, withDns: boolean): Chain {
+  const loopback = withDns
+    ? [...listenerPorts(input), [input.dnsPort, input.dnsPort] as const]
+    : listenerPorts(input);
+  const open = rangesOf([input.inboundPort, input.containerPort, input.meshPort]);
+  return {
+    name: "guard",
+    table: "filter",
+    entry: { hook: "output", matches: [tcp, { is: "handshake" }] },
+    rules: [
+      exempt(input),
+      unreachable,
+      ...listenerPorts(input).map(
+        (range): Rule => ({
+          matches: [tcp, { is: "syn" }, { is: "led_to", range }],
+          verdict: { is: "call", chain: "callers" },
+          why: "who goes to a listener",
+        }),
+      ),
+      {
+        matches: [
+          tcp,
+          { is: "synack" },
+          { is: "out_loopback" },
+          { is: "from_ports", ports: loopback },
+        ],
+        verdict: { is: "reset" },
+        why: "another user on a listener port",
+      },
+      {
+        matches: [
+          tcp,
+          { is: "synack" },
+          { is: "from_ports", ports: open },
+          { is: "socket_of_another", uid: input.agentUid },
+        ],
+        verdict: { is: "reset" },
+        why: "another user on an agent port",
+      },
+    ],
+  };
+}
+
+/** Conntrack keeps a connection's redirect for some seconds after its socket is gone. Another user who takes that socket's port then comes
+ *  out at its owner's listener, so the owner is asked again here, behind conntrack. */
+export function planCallers(input: RedirectInput): Chain {
+  const to = (port: number): Match => ({ is: "led_to", range: [port, port] });
+  const leave = { is: "return" } as const;
+  const others = "a listener of another workload";
+  const rules = ownerRules(input, tcp, (port) => ({ is: "redirect", port })).flatMap(
+    ({ verdict, ...rule }): Rule[] => [
+      ...(verdict.is === "redirect"
+        ? [{ ...rule, matches: [...rule.matches, to(verdict.port)], verdict: leave }]
+        : []),
+      { ...rule, verdict: { is: "reset" }, why: others },
+    ],
+  );
+  rules.push(
+    { matches: [tcp, to(input.hostListenerPort)], verdict: leave, why: "everybody else" },
+    { matches: [tcp], verdict: { is: "reset" }, why: others },
+  );
+  return { name: "callers", table: "filter", entry: undefined, rules };
+}
+
+/** What agent/redirect/guard/ruleset.ts does better where the host has nft. Containers are left out. */
+export function planRefusals(
+  input: RedirectInput,
+  { withDns, withUdp }: { readonly withDns: boolean; readonly withUdp: boolean },
+): Chain[] {
+  const apps = appPorts(input);
+  const verdict = { is: "reset" } as const;
+  const out: Rule[] = [
+    exempt(input),
+    { matches: [tcp, { is: "marked", mark: APP_MARK }], verdict, why: "used again" },
+    ...leaveTaken(input, "tcp"),
+    { matches: [tcp, { is: "in_set", set: "endpoints" }], verdict, why: "mesh endpoints" },
+    { matches: [tcp, { is: "to", cidr: input.vip4 }], verdict, why: "virtual IPs" },
+  ];
+  if (input.hasIpv6)
+    out.push({ matches: [tcp, { is: "to", cidr: input.vip6 }], verdict, why: "virtual IPs" });
+  const toApps = [tcp, { is: "to_ports", ports: apps }, local] as const;
+  const ofApps: Rule[] =
+    apps.length === 0 ? [] : [{ matches: toApps, verdict, why: "workloads of this host" }];
+  const opens = [tcp, { is: "opens" }] as const;
+  return [
+    {
+      name: "refuse_out",
+      table: "filter",
+      entry: { hook: "output", matches: opens },
+      rules: [...out, ...ofApps],
+    },
+    {
+      name: "refuse_in",
+      table: "filter",
+      entry: { hook: "input", matches: [...opens, { is: "not_in_loopback" }] },
+      rules: [...leaveTaken(input, "tcp", { is: "bound_socket" }), ...ofApps],
+    },
+    ...(withUdp ? planUdpRefusals(input, withDns) : []),
+  ];
+}
+
+/** As udpRules() in agent/redirect/guard/ruleset.ts. */
+function planUdpRefusals(input: RedirectInput, withDns: boolean): Chain[] {
+  const ports = udpPorts(input);
+  const leave = { is: "return" } as const;
+  const verdict = { is: "drop" } as const;
+  const toApps = [udp, { is: "to_ports", ports }] as const;
+  const why = "workloads of this host";
+  const redirected = { is: "marked", mark: UDP_MARK, mask: UDP_MASK } as const;
+  const out: Rule[] = [
+    exempt(input),
+    ...leaveTaken(input, "udp"),
+    { matches: [udp, redirected], verdict: leave, why: "redirected" },
+    ...(withDns
+      ? [
+          {
+            matches: [udp, dnsPorts, { is: "marked", mark: DNS_MARK }],
+            verdict: leave,
+            why: "redirected names",
+          } as const,
+        ]
+      : []),
+    { matches: [udp, { is: "in_set", set: "endpoints" }], verdict, why: "mesh endpoints" },
+  ];
+  const arrived: Rule[] = [
+    { matches: [udp, { is: "transparent_socket" }], verdict: leave, why: "redirected" },
+    ...leaveTaken(input, "udp", { is: "bound_socket" }),
+    {
+      matches: [udp, { is: "in_loopback" }, redirected],
+      verdict,
+      why: "only half of the redirect is there",
+    },
+    { matches: [udp, { is: "in_loopback" }], verdict: leave, why: "judged on its way out" },
+    { matches: [udp, { is: "reply" }], verdict: leave, why: "answers to a workload" },
+  ];
+  if (ports.length > 0) {
+    out.push(
+      { matches: [...toApps, local], verdict, why },
+      // Loopback also delivers broadcast, multicast and anycast addresses.
+      { matches: [...toApps, { is: "out_loopback" }], verdict, why },
+    );
+    arrived.push({ matches: toApps, verdict, why });
+  }
+  return [
+    {
+      name: "refuse_udp_out",
+      table: "filter",
+      entry: { hook: "output", matches: [udp] },
+      rules: out,
+    },
+    {
+      name: "refuse_udp_in",
+      table: "filter",
+      entry: { hook: "input", matches: [udp] },
+      rules: arrived,
+    },
+  ];
+}

@@ -1,0 +1,89 @@
+// The redirect's plan for a snapshot. Endpoints of packed services are listed only while a change of the kernel needs them (record 84).
+import { err, ok, type Result } from "../base/result.ts";
+import { changedPlaces, wholeSnapshot } from "../policy/lookup/snapshot-parts.ts";
+import type { Snapshot } from "../policy/snapshot.ts";
+import { isSameButEndpoints } from "./guard/apply.ts";
+import type { RedirectInput } from "./plan/input.ts";
+import { planRedirect, type RedirectPlan } from "./plan/plan.ts";
+import { endpointPairsOf } from "./redirect-input.ts";
+
+/** As applyGuarded() takes them. */
+interface PlanChange {
+  readonly plan: RedirectPlan;
+  readonly known: RedirectPlan | undefined;
+}
+
+export class PlannedRedirect {
+  /** Without the endpoints of the snapshot's parts. No rule depends on those. */
+  readonly rules: RedirectPlan;
+  readonly #input: RedirectInput;
+  readonly #snapshot: Snapshot;
+  readonly #workloads: RedirectInput["workloads"];
+
+  /** `workloads`: as redirectInputOf() gave them; in `input` an old kernel may have closed their open ports. */
+  static of(
+    input: RedirectInput,
+    snapshot: Snapshot,
+    workloads = input.workloads,
+  ): Result<PlannedRedirect, string> {
+    const rules = planOf(input);
+    return rules.ok ? ok(new PlannedRedirect(rules.value, input, snapshot, workloads)) : rules;
+  }
+
+  private constructor(
+    rules: RedirectPlan,
+    input: RedirectInput,
+    snapshot: Snapshot,
+    workloads: RedirectInput["workloads"],
+  ) {
+    this.rules = rules;
+    this.#input = input;
+    this.#snapshot = snapshot;
+    this.#workloads = workloads;
+  }
+
+  /** With all endpoints. They were checked when they were applied. */
+  whole(): RedirectPlan {
+    const plan = this.#withEndpointsOf(wholeSnapshot(this.#snapshot));
+    return plan.ok ? plan.value : this.rules;
+  }
+
+  isSameAs(other: PlannedRedirect | undefined): boolean {
+    return (
+      other !== undefined &&
+      this.#snapshot.parts?.table === other.#snapshot.parts?.table &&
+      JSON.stringify(this.rules) === JSON.stringify(other.rules)
+    );
+  }
+
+  /** Where only endpoints differ, both plans leave out those that stay. `before`: what the kernel has; undefined: unknown. */
+  changeFrom(before: PlannedRedirect | undefined): Result<PlanChange, string> {
+    const isAlike =
+      before !== undefined &&
+      isSameButEndpoints(before.rules, this.rules) &&
+      before.#ownPlaces === this.#ownPlaces;
+    const [old, now] =
+      (isAlike ? changedPlaces(before.#snapshot, this.#snapshot) : undefined) ?? [];
+    const plan = this.#withEndpointsOf(now ?? wholeSnapshot(this.#snapshot));
+    if (!plan.ok) return plan;
+    const known = before && old && before.#withEndpointsOf(old);
+    if (known?.ok === false) return known;
+    return ok({ plan: plan.value, known: known?.value ?? before?.whole() });
+  }
+
+  /** All that decides whether an unchanged endpoint is listed. */
+  get #ownPlaces(): string {
+    const openPorts = this.#workloads.flatMap((workload) => workload.openPorts ?? []);
+    return `${this.#snapshot.host.addresses} ${openPorts}`;
+  }
+
+  #withEndpointsOf(opened: Snapshot): Result<RedirectPlan, string> {
+    if (opened === this.#snapshot) return ok(this.rules);
+    return planOf({ ...this.#input, endpoints: endpointPairsOf(opened, this.#workloads) });
+  }
+}
+
+function planOf(input: RedirectInput): Result<RedirectPlan, string> {
+  const plan = planRedirect(input);
+  return plan.ok ? plan : err(plan.error.map((p) => `${p.path}: ${p.reason}`).join("; "));
+}

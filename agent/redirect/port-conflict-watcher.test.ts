@@ -1,0 +1,103 @@
+import { expect, test } from "bun:test";
+import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
+import { SILENT_LOG } from "../base/log.ts";
+import type { Listening } from "../os/host/listening.ts";
+import type { Snapshot } from "../policy/snapshot.ts";
+import { LOOK_EVERY_MS, TakenWatch } from "./port-conflict-watcher.ts";
+
+const [SHOP, OTHER] = [1001, 1002];
+const snapshot = {
+  host: { name: "b", identity: "", addresses: ["10.0.0.10", "10.0.0.20"] },
+  workloads: [
+    {
+      selector: { is: "uid", uid: SHOP },
+      ports: [{ appAddress: "10.0.0.10", appPort: 8090, protocol: "http" }],
+    },
+  ],
+} as unknown as Snapshot;
+const at = (address: string, uid: number): Listening => ({
+  ...{ isUdp: false, address, port: 8090, uid, cgroup: undefined },
+});
+
+function world(known: readonly string[] | "old kernel" = []) {
+  const clock = new VirtualClock();
+  const host = { sockets: [] as readonly Listening[], lists: 0 };
+  const done: string[] = [];
+  const note = (what: string, { host: { taken = [] } }: Snapshot): void =>
+    void done.push(`${what} ${taken.join()}`);
+  const watch = new TakenWatch({
+    ...{ timers: clock, log: SILENT_LOG },
+    host: {
+      owners: { uidOf: () => undefined },
+      addresses: () => ["10.0.0.10", "10.0.0.20"],
+      changed: () => {},
+      listeningText: () => host.sockets.map(({ address, uid }) => `${address} ${uid}`).join(),
+      list: async () => {
+        host.lists++;
+        return { ok: true, value: host.sockets };
+      },
+      listTaken: async () => (known === "old kernel" ? undefined : known),
+    },
+    setSnapshot: (seen) => note("threads", seen),
+    redirect: async (seen) => note("redirect", seen),
+  });
+  const after = async (sockets: readonly Listening[], seconds = 2): Promise<string[]> => {
+    host.sockets = sockets;
+    for (let i = 0; i < seconds; i++) {
+      clock.pass(LOOK_EVERY_MS);
+      for (let turn = 0; turn < 10; turn++) await Promise.resolve();
+    }
+    return done.splice(0);
+  };
+  const follow = (version = snapshot): Promise<void> => {
+    watch.begin(version);
+    return watch.follow();
+  };
+  return { watch, host, after, done, follow };
+}
+
+test("a program that starts later has its address within two seconds, and keeps it while it restarts", async () => {
+  const { watch, after, done, follow } = world();
+  await follow();
+  expect(done.splice(0)).toEqual(["redirect "]);
+  const app = at("10.0.0.10", SHOP);
+  expect(await after([app])).toEqual([]);
+  const taken = ["threads 10.0.0.20 8090", "redirect 10.0.0.20 8090"];
+  expect(await after([app, at("10.0.0.20", OTHER)], 1)).toEqual(taken);
+  expect(await after([app])).toEqual([]);
+  expect(await after([])).toEqual([]);
+  expect(watch.taken).toEqual(["10.0.0.20 8090"]);
+  expect(await after([at("*", SHOP)], 1)).toEqual(["threads ", "redirect "]);
+  watch.stop();
+  expect(await after([app, at("10.0.0.20", OTHER)])).toEqual([]);
+});
+
+test("data threads that have a new version are not given the one before", async () => {
+  const { watch, host, after, done, follow } = world();
+  host.sockets = [at("10.0.0.10", SHOP)];
+  await follow();
+  const next = watch.begin({ ...snapshot });
+  expect(await after([at("10.0.0.10", SHOP), at("10.0.0.20", OTHER)])).toEqual(["redirect "]);
+  expect(next.host.taken).toBeUndefined();
+  await watch.follow();
+  expect(done).toEqual(["threads 10.0.0.20 8090", "redirect 10.0.0.20 8090"]);
+});
+
+test("an agent that restarts leaves alone what its predecessor did", async () => {
+  const { host, done, follow } = world(["10.0.0.20 8090"]);
+  host.sockets = [at("10.0.0.10", SHOP)];
+  await follow();
+  expect(done).toEqual(["threads 10.0.0.20 8090", "redirect 10.0.0.20 8090"]);
+});
+
+test("apps that listen on all addresses cost no look at who they are, and an old kernel gets no exceptions", async () => {
+  const { host, after, follow } = world();
+  host.sockets = [at("*", SHOP)];
+  await follow();
+  await after(host.sockets, 5);
+  expect(host.lists).toBe(0);
+  const old = world("old kernel");
+  old.host.sockets = [at("10.0.0.10", SHOP), at("10.0.0.20", OTHER)];
+  await old.follow();
+  expect(old.done).toEqual(["redirect "]);
+});

@@ -1,0 +1,298 @@
+// What the redirect should be for a snapshot: which processes are whose on this host, which ports and endpoints it takes.
+import { isCgroupPath } from "../base/net/cgroup-path.ts";
+import { isLoopback } from "../base/net/ip-text.ts";
+import { readPlace } from "../base/net/listen-address.ts";
+import type { ContainerBridge } from "../os/host/container-bridges.ts";
+import type { SliceState } from "../os/host/slice.ts";
+import { addressesOf } from "../policy/clusters.ts";
+import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../policy/compile/inputs/allocators.ts";
+import { cgroupsOf, containersOf } from "../policy/lookup/process-selectors.ts";
+import type { LocalWorkload, ProcessSelector, Snapshot } from "../policy/snapshot.ts";
+import type { HolderPlace } from "./guard/owner-process.ts";
+import {
+  type AddressPort,
+  checkOwner,
+  type Owner,
+  ownerText,
+  type RedirectInput,
+  refuseAppPort,
+} from "./plan/input.ts";
+import type { RedirectPlan } from "./plan/plan.ts";
+
+export const VIP4_RANGE = "240.240.0.0/16";
+export const VIP6_RANGE = "2001:2::/48";
+
+/** See isWithheld(). */
+export const WITHHELD =
+  "no rules are installed, because `meshctl redirect apply --confirm-within` was undone; `meshctl redirect apply` installs them";
+
+export interface RedirectSettings {
+  readonly backend: "auto" | "iptables" | "nft";
+  readonly mode: "declared" | "all";
+  readonly agentUid: number;
+  readonly hostListenerPort: number;
+  readonly inboundPort: number;
+  readonly containerPort: number;
+  readonly meshPort: number;
+  readonly dnsPort: number;
+  readonly resolvers: readonly string[];
+  readonly hasIpv6: boolean;
+  readonly exclusions: RedirectInput["exclusions"];
+  readonly sshPorts: readonly number[];
+  /** The pipe by which the process that holds the guard is told what to do. */
+  readonly guardPipe: string;
+}
+
+const OUTBOUND_PORTS = OUTBOUND_PORT_LAST - OUTBOUND_PORT_FIRST + 1;
+
+/** Its process also keeps the agent's ports from other users: one of them taken, and the agent could not go on. */
+export function holderPlaceOf(settings: RedirectSettings): HolderPlace {
+  const { guardPipe, agentUid, hostListenerPort, meshPort, dnsPort } = settings;
+  const { inboundPort, containerPort } = settings;
+  const outbound = Array.from({ length: OUTBOUND_PORTS }, (_, at) => OUTBOUND_PORT_FIRST + at);
+  const both = [hostListenerPort, inboundPort, ...outbound];
+  return {
+    path: guardPipe,
+    uid: agentUid,
+    ports: {
+      tcp: [...both, containerPort, meshPort, dnsPort],
+      udp: [...both, containerPort, dnsPort],
+    },
+  };
+}
+
+/** Who of the names in Workloads is on this host. */
+export interface HostOwners {
+  /** Undefined: the host has no such user. */
+  uidOf(user: string): number | undefined;
+  sliceOf(slice: string): SliceState;
+  /** Undefined, or absent: no rule can match that cgroup now. */
+  cgroupOf?(path: string): Owner | undefined;
+  /** Undefined, or absent: the container has an address of its own, or does not run. */
+  cgroupOfContainer?(name: string): string | undefined;
+  /** True: that workload (`NAMESPACE/NAME`) calls from a container bridge, so it needs no rule of its own. */
+  isBridged?(workload: string): boolean;
+  /** Resolves when these users were looked up, or soon after. Absent: uidOf() knows all. */
+  learn?(users: readonly string[]): Promise<void>;
+  /** Behind which there are containers and no other machines. */
+  bridges(): readonly ContainerBridge[];
+}
+
+/** Users that Workloads name. */
+export const usersOf = ({ workloads }: Snapshot): readonly string[] =>
+  workloads.flatMap(({ selector }) => (selector.is === "user" ? [selector.user] : []));
+
+export interface ResolvedInput {
+  readonly input: RedirectInput;
+  /** Workloads whose user or slice is not on this host, a sentence each. The redirect is what it should be for all others; for these,
+   *  of whom no process can be, it takes what comes to their ports and knows nobody. */
+  readonly missing: readonly string[];
+  /** The same for users that cannot be theirs, and for ports that cannot be redirected: a mistake in one Workload opens no port of another. */
+  readonly conflicts: readonly string[];
+}
+
+export function redirectInputOf(
+  snapshot: Snapshot,
+  settings: RedirectSettings,
+  backend: RedirectPlan["backend"],
+  owners: HostOwners,
+): ResolvedInput {
+  const workloads: RedirectInput["workloads"][number][] = [];
+  const missing: string[] = [];
+  const conflicts: string[] = [];
+  const taken = new Map<string, string>();
+  const agentPorts = { ...settings, listenerRange: LISTENER_RANGE };
+  for (const workload of snapshot.workloads) {
+    const name = `${workload.namespace}/${workload.name}`;
+    const found = ownersFor(workload, owners);
+    const lacking = found.length === 0 ? lackOf(workload, owners) : undefined;
+    if (lacking !== undefined) missing.push(`workload ${name}: this host has no ${lacking}`);
+    const [owner, ...otherOwners] = found.filter((one) => {
+      const refusal = refuseOwner(one, taken, settings.agentUid);
+      if (refusal === undefined) taken.set(ownerText(one), name);
+      else conflicts.push(`workload ${name}: ${refusal}`);
+      return refusal === undefined;
+    });
+    const ports = workload.ports.filter(({ appPort }) => {
+      const reason = refuseAppPort(appPort, agentPorts);
+      if (reason !== undefined) conflicts.push(`workload ${name}: ${reason}; it is not guarded`);
+      return reason === undefined;
+    });
+    const listensAt = workload.listeners?.map(({ address, port }) => [address, port] as const);
+    workloads.push({
+      ...{ name, outboundPort: workload.outboundPort, owner, ...portsOf(ports) },
+      ...(otherOwners.length === 0 ? {} : { otherOwners }),
+      ...(listensAt === undefined ? {} : { listensAt }),
+    });
+  }
+  return {
+    missing,
+    conflicts,
+    input: {
+      ...settings,
+      backend,
+      workloads,
+      containerBridges: bridgesOf(snapshot, owners),
+      listenerRange: LISTENER_RANGE,
+      vip4: VIP4_RANGE,
+      vip6: VIP6_RANGE,
+      endpoints: endpointPairsOf(snapshot, workloads),
+      taken: (snapshot.host.taken ?? []).map((place) => {
+        const { address, port, isUdp } = readPlace(place);
+        return pairOf(address, port, isUdp);
+      }),
+    },
+  };
+}
+
+/** Of the services in the snapshot's lists: those of its parts are left out. */
+export function endpointPairsOf(
+  snapshot: Snapshot,
+  workloads: RedirectInput["workloads"],
+): readonly AddressPort[] {
+  // This host's own ports are redirected whatever their address; one that may be open must not be listed with those that never are.
+  const openHere = new Set(
+    workloads.flatMap(({ openPorts = [] }) =>
+      openPorts.flatMap((port) => snapshot.host.addresses.map((address) => `${address} ${port}`)),
+    ),
+  );
+  const endpoints = snapshot.endpoints
+    .filter((endpoint) => endpoint.mesh !== undefined)
+    .flatMap((endpoint) =>
+      addressesOf(endpoint, snapshot.host).map((address) => ({ ...endpoint, address })),
+    )
+    .filter(({ address, port, isUdp }) => isUdp === true || !openHere.has(`${address} ${port}`))
+    .map(({ address, port, isUdp }): AddressPort => pairOf(address, port, isUdp === true));
+  // A ServiceEntry's own addresses lie outside the virtual ranges, so they are listed one by one.
+  const addresses = snapshot.services.flatMap((service) =>
+    (service.addresses ?? []).flatMap((address) =>
+      service.ports.map(({ port, protocol }) => pairOf(address, port, protocol === "udp")),
+    ),
+  );
+  // A virtual IP takes every connection, but only the datagrams that somebody declared: others are refused by the kernel at once.
+  const datagrams = snapshot.services.flatMap(({ vip4, vip6, ports }) =>
+    ports
+      .filter(({ protocol }) => protocol === "udp")
+      .flatMap(({ port }) =>
+        [vip4, vip6].flatMap((vip) => (vip === undefined ? [] : [pairOf(vip, port, true)])),
+      ),
+  );
+  return uniquePairs([...endpoints, ...addresses, ...datagrams]);
+}
+
+/** One that has the host's first address is how it reaches other machines. */
+const bridgesOf = ({ host }: Snapshot, owners: HostOwners): readonly string[] =>
+  owners
+    .bridges()
+    .filter(({ addresses }) => !addresses.some((one) => one === host.addresses[0]))
+    .map(({ name }) => name);
+
+const pairOf = (address: string, port: number, isUdp: boolean): AddressPort =>
+  isUdp ? [address, port, "udp"] : [address, port];
+
+const LISTENER_RANGE = [OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST] as const;
+
+/** Why the processes of this owner cannot be the workload. */
+function refuseOwner(
+  owner: Owner,
+  taken: ReadonlyMap<string, string>,
+  agentUid: number,
+): string | undefined {
+  const text = ownerText(owner);
+  const rival = taken.get(text);
+  return rival === undefined
+    ? checkOwner(owner, agentUid)
+    : `${text} is ${rival} already: the kernel could not tell them apart, give each its own user`;
+}
+
+function portsOf(
+  ports: LocalWorkload["ports"],
+): Pick<
+  RedirectInput["workloads"][number],
+  "appPorts" | "udpPorts" | "loopbackUdpPorts" | "openPorts" | "publishedPorts"
+> {
+  const of = (isUdp: boolean): readonly number[] => [
+    ...new Set(
+      ports.filter(({ protocol }) => (protocol === "udp") === isUdp).map(({ appPort }) => appPort),
+    ),
+  ];
+  const udpPorts = of(true);
+  const loopbackUdpPorts = ports.flatMap(({ appAddress, appPort, protocol }) =>
+    protocol === "udp" && isLoopback(appAddress) ? [appPort] : [],
+  );
+  const openPorts = ports.flatMap(({ appPort, isOpenWhileDown }) =>
+    isOpenWhileDown === true ? [appPort] : [],
+  );
+  const publishedPorts = ports.flatMap(({ appPort, isPublished }) =>
+    isPublished === true ? [appPort] : [],
+  );
+  return {
+    appPorts: of(false),
+    ...(publishedPorts.length === 0 ? {} : { publishedPorts }),
+    ...(udpPorts.length === 0 ? {} : { udpPorts }),
+    ...(loopbackUdpPorts.length === 0 ? {} : { loopbackUdpPorts }),
+    ...(openPorts.length === 0 ? {} : { openPorts }),
+  };
+}
+
+/** Empty: not on this host. */
+function ownersFor(workload: LocalWorkload, owners: HostOwners): readonly Owner[] {
+  const { selector } = workload;
+  const ofContainers = containersOf(workload).flatMap(
+    (one) => owners.cgroupOfContainer?.(one) ?? [],
+  );
+  const paths = [...cgroupsOf(workload), ...ofContainers].filter(isCgroupPath);
+  return [
+    ...paths.map((path) => owners.cgroupOf?.(path)),
+    selector.is === "cgroups" ? undefined : ownerOf(selector, owners),
+  ].filter((owner) => owner !== undefined);
+}
+
+function ownerOf(
+  selector: Exclude<ProcessSelector, { is: "cgroups" }>,
+  owners: HostOwners,
+): Owner | undefined {
+  if (selector.is === "user") {
+    const uid = owners.uidOf(selector.user);
+    return uid === undefined ? undefined : { is: "uid", uid };
+  }
+  if (
+    selector.is === "container" ||
+    selector.is === "network" ||
+    selector.is === "agent" ||
+    selector.is === "others"
+  )
+    return undefined;
+  if (selector.is !== "slice") return selector;
+  const state = owners.sliceOf(selector.slice);
+  if (state.is === "absent") return undefined;
+  return state.is === "here" ? { ...selector, cgroup: state.cgroup } : selector;
+}
+
+/** What the host lacks for a workload that no rule matches. Undefined: the workload needs no rule. */
+function lackOf(workload: LocalWorkload, owners: HostOwners): string | undefined {
+  const { selector, namespace, name } = workload;
+  if (selector.is === "user") return `user ${selector.user}`;
+  if (selector.is === "slice") return `slice ${selector.slice}`;
+  if (owners.isBridged?.(`${namespace}/${name}`) === true) return undefined;
+  const effect = "in the host's network it calls as its host or user";
+  const container = containersOf(workload).find((one) => owners.cgroupOfContainer?.(one));
+  if (container !== undefined)
+    return `cgroup of version 2 and no net_cls class id for container ${container}: ${effect} (docs/containers.md)`;
+  if (selector.is !== "cgroups") return undefined;
+  const [first = "for it yet"] = selector.cgroups;
+  return `cgroup ${first}; if it runs, ${effect} (cgroups v1 need a net_cls class id: docs/platforms.md)`;
+}
+
+const keyOf = ([address, port, protocol = "tcp"]: AddressPort): string =>
+  `${address} ${protocol} ${port}`;
+const uniquePairs = (pairs: readonly AddressPort[]): readonly AddressPort[] => [
+  ...new Map(pairs.map((pair) => [keyOf(pair), pair])).values(),
+];
+
+/** Changes when a user, a slice or a container bridge comes, goes or is made anew. */
+export const ownersText = (snapshot: Snapshot, owners: HostOwners): string =>
+  JSON.stringify([
+    bridgesOf(snapshot, owners),
+    ...snapshot.workloads.map((one) => [ownersFor(one, owners), lackOf(one, owners)]),
+  ]);

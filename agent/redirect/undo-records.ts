@@ -1,0 +1,228 @@
+// The dead-man's switch on disk: one file in the agent's state directory for each change that must be confirmed (record 72).
+//
+//   asked --watchdog runs--> armed --confirm--> kept
+//                              +----deadline, undo, reboot--> undoing --rules restored--> undone
+//
+// The state is the end of the file's name. rename(2) is atomic, so exactly one of a confirmation and an undo wins, and neither needs free disk space.
+import {
+  closeSync,
+  constants,
+  fchownSync,
+  fsyncSync,
+  openSync,
+  readdirSync,
+  readFileSync,
+  readSync,
+  renameSync,
+  rmSync,
+  writeFileSync,
+} from "node:fs";
+import { flushDirectory } from "../os/files/flush-directory.ts";
+import { mapArena } from "../os/sys/ffi.ts";
+import { CLOCK_MONOTONIC, openLibc } from "../os/sys/libc.ts";
+import type { RedirectInput } from "./plan/input.ts";
+
+/** The options that decide which rules a snapshot gets. */
+export interface RuleOptions {
+  readonly backend: "auto" | "iptables" | "nft";
+  readonly mode: "declared" | "all";
+  readonly exclusions: RedirectInput["exclusions"];
+  readonly resolvers: readonly string[];
+}
+
+/** `redirect`: by `meshctl redirect apply --confirm-within`. `step`: by `meshctl adopt --apply`. */
+export type UndoKind = "redirect" | "step";
+export type UndoState = "asked" | "armed" | "kept" | "undoing" | "undone";
+
+export interface UndoOrder {
+  /** The undo applies the stored snapshot with these options. Absent: it removes all rules. */
+  readonly back?: RuleOptions | undefined;
+  /** The options on trial. */
+  readonly tried?: RuleOptions | undefined;
+  /** The options of the undone trials just before this one. The agent's file may still hold one of them. */
+  readonly triedBefore?: readonly RuleOptions[] | undefined;
+  /** The undo begins early when this process ends. */
+  readonly pid?: number | undefined;
+}
+
+export interface UndoRecord extends UndoOrder {
+  /** Without the state. */
+  readonly path: string;
+  readonly kind: UndoKind;
+  readonly state: UndoState;
+  /** Absent on systemd hosts, where `redirect apply --boot` reports a reboot: in a system container, sandboxed units see another boot id. */
+  readonly bootId?: string | undefined;
+  /** Milliseconds since boot: steps of the wall clock do not move the deadline. */
+  readonly sinceMs: number;
+  readonly dueMs: number;
+}
+
+export interface StatePlace {
+  readonly stateDir: string;
+  /** The agent's user, who must be able to read the files. */
+  readonly uid: number;
+}
+
+const NAME = /^(undo-(redirect|step)-[0-9a-f]{8})\.(asked|armed|kept|undoing|undone)$/;
+const FILE_BYTES_MAX = 65_536;
+const TRIALS_MAX = 16;
+const OPTIONS_FILE = "redirect-options";
+
+const bootId = (): string => readFileSync("/proc/sys/kernel/random/boot_id", "utf8").trim();
+
+let timespec: ReturnType<typeof mapArena> | undefined;
+/** The same in all processes, unlike the runtime's clocks and, under lxcfs, /proc/uptime. */
+function uptimeMs(): number {
+  timespec ??= mapArena(4_096);
+  openLibc().clock_gettime(CLOCK_MONOTONIC, timespec.base);
+  const [seconds = 0n, nanoseconds = 0n] = new BigInt64Array(timespec.buffer, 0, 2);
+  return Number(seconds) * 1_000 + Number(nanoseconds) / 1e6;
+}
+
+export const isPending = ({ state }: UndoRecord): boolean => state !== "kept" && state !== "undone";
+
+/** Zero: the deadline has passed, or the host has rebooted. */
+export function leftMs({ bootId: then = bootId(), sinceMs, dueMs }: UndoRecord): number {
+  const nowMs = uptimeMs();
+  return then === bootId() && nowMs >= sinceMs ? Math.max(0, dueMs - nowMs) : 0;
+}
+
+/** Empty if the directory cannot be read. */
+export function readRecords(stateDir: string): readonly UndoRecord[] {
+  for (;;) {
+    const names = namesIn(stateDir);
+    const records = names.map((name) => readRecord(stateDir, name));
+    // Another process may have renamed a file since the listing.
+    if (names.join() === namesIn(stateDir).join()) return records;
+  }
+}
+
+function namesIn(stateDir: string): readonly string[] {
+  try {
+    return readdirSync(stateDir).filter((name) => NAME.test(name));
+  } catch {
+    return [];
+  }
+}
+
+/** A damaged file counts as overdue. */
+function readRecord(stateDir: string, name: string): UndoRecord {
+  const [, stem, kind, state] = NAME.exec(name) ?? [];
+  const content = readJson(`${stateDir}/${name}`) as Partial<UndoRecord> | undefined;
+  return {
+    ...{ sinceMs: 0, dueMs: 0, ...content },
+    ...{ path: `${stateDir}/${stem}`, kind: kind as UndoKind, state: state as UndoState },
+  };
+}
+
+/** The record as it is now; undefined: it was deleted. */
+export const reread = (stateDir: string, { path }: UndoRecord): UndoRecord | undefined =>
+  readRecords(stateDir).find((one) => one.path === path);
+
+/** The file is on disk when this returns. Throws if it cannot be written. */
+export function writeRecord(
+  place: StatePlace,
+  kind: UndoKind,
+  order: UndoOrder,
+  { withinMs, isByUnit }: { readonly withinMs: number; readonly isByUnit: boolean },
+): UndoRecord {
+  const sinceMs = uptimeMs();
+  const times = { bootId: isByUnit ? undefined : bootId(), sinceMs, dueMs: sinceMs + withinMs };
+  const content = { ...order, ...times };
+  const path = `${place.stateDir}/undo-${kind}-${crypto.randomUUID().slice(0, 8)}`;
+  writeJson(place, `${path}.asked`, content);
+  return { ...content, path, kind, state: "asked" };
+}
+
+/** Returns the record in its new state. Undefined: another process changed the state first. */
+export function move(record: UndoRecord, state: UndoState): UndoRecord | undefined {
+  try {
+    renameSync(`${record.path}.${record.state}`, `${record.path}.${state}`);
+  } catch (error) {
+    if ((error as NodeJS.ErrnoException).code === "ENOENT") return undefined;
+    throw error;
+  }
+  flushDirectory(record.path.slice(0, record.path.lastIndexOf("/")));
+  return { ...record, state };
+}
+
+export const deleteRecord = ({ path, state }: UndoRecord): void =>
+  rmSync(`${path}.${state}`, { force: true });
+
+/** The last `redirect apply --confirm-within`, if it was undone or a reboot interrupted it. It holds until an apply is confirmed or needs no confirmation. */
+export function undoneApply(stateDir: string): UndoRecord | undefined {
+  const records = readRecords(stateDir).filter(({ kind }) => kind === "redirect");
+  if (records.some((one) => one.state === "armed" && leftMs(one) > 0)) return undefined;
+  return records.find((one) => one.state !== "kept" && (!isPending(one) || isOver(one)));
+}
+
+const isOver = (record: UndoRecord): boolean => record.state === "undoing" || leftMs(record) === 0;
+
+/** The host had no rules before an undone apply, so neither the boot nor the agent may install any. */
+export function isWithheld(stateDir: string): boolean {
+  const undone = undoneApply(stateDir);
+  return undone !== undefined && undone.back === undefined;
+}
+
+/** The options of the trials that were undone in a row, oldest first. */
+export function undoneOptions(stateDir: string): readonly RuleOptions[] {
+  const { tried, triedBefore = [] } = undoneApply(stateDir) ?? {};
+  return [...triedBefore, ...(tried === undefined ? [] : [tried])].slice(-TRIALS_MAX);
+}
+
+/** `wanted`, unless an apply of these options was undone: then the options that held before it. */
+export function optionsInForce<T extends RuleOptions>(stateDir: string, wanted: T): T {
+  const back = undoneApply(stateDir)?.back;
+  const textOf = ({ mode, exclusions }: RuleOptions): string => JSON.stringify([mode, exclusions]);
+  const isUndone = (one: RuleOptions): boolean => textOf(one) === textOf(wanted);
+  if (back === undefined || !undoneOptions(stateDir).some(isUndone)) return wanted;
+  const resolvers = back.resolvers.length === 0 ? [] : wanted.resolvers;
+  return { ...wanted, mode: back.mode, exclusions: back.exclusions, resolvers };
+}
+
+/** Only the named fields: the agent's user can edit these files, and root reads them. */
+export const ruleOptionsOf = ({ backend, mode, exclusions, resolvers }: RuleOptions) =>
+  ({ backend, mode, exclusions, resolvers }) satisfies RuleOptions;
+
+/** Stores the options of the rules in the kernel, so that a later undo can return to them. */
+export function noteOptions(place: StatePlace, options: RuleOptions): void {
+  const wanted = ruleOptionsOf(options);
+  if (JSON.stringify(wanted) === JSON.stringify(notedOptions(place.stateDir))) return;
+  try {
+    writeJson(place, `${place.stateDir}/${OPTIONS_FILE}`, wanted);
+  } catch {
+    // The disk is full or read-only. An undo then removes the rules, and `redirect apply` announces that beforehand.
+  }
+}
+
+export const notedOptions = (stateDir: string): RuleOptions | undefined =>
+  readJson(`${stateDir}/${OPTIONS_FILE}`) as RuleOptions | undefined;
+
+/** Root calls this in a directory of the agent's user, so it follows no link. */
+function writeJson({ stateDir, uid }: StatePlace, path: string, value: unknown): void {
+  const draft = `${path}.draft`;
+  rmSync(draft, { force: true });
+  const fd = openSync(draft, "wx", 0o600);
+  try {
+    if (process.getuid?.() === 0) fchownSync(fd, uid, -1);
+    writeFileSync(fd, JSON.stringify(value));
+    fsyncSync(fd);
+  } finally {
+    closeSync(fd);
+  }
+  renameSync(draft, path);
+  flushDirectory(stateDir);
+}
+
+function readJson(path: string): unknown {
+  let fd: number | undefined;
+  try {
+    fd = openSync(path, constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK);
+    const bytes = Buffer.allocUnsafe(FILE_BYTES_MAX);
+    return JSON.parse(bytes.toString("utf8", 0, readSync(fd, bytes)));
+  } catch {
+    return undefined;
+  } finally {
+    if (fd !== undefined) closeSync(fd);
+  }
+}

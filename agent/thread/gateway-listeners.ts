@@ -1,0 +1,78 @@
+// Listeners of ports that this agent serves as a gateway. A port that cannot be had is told and tried again: the rest of the mesh does not wait for it.
+import type { Timer } from "../base/clock.ts";
+import type { Log } from "../base/log.ts";
+import { CannotListen } from "../os/loop/listen-error.ts";
+import type { Loop } from "../os/loop/loop.ts";
+import type { GatewayPlace } from "../proxy/context/gateway-listener.ts";
+
+/** Another program may give the port up. */
+const TRY_AGAIN_MS = 2_000;
+
+const keyOf = ({ address = "*", port }: GatewayPlace): string => `${address} ${port}`;
+
+interface Deps<L> {
+  readonly loop: Loop;
+  readonly log: Log;
+  /** Throws CannotListen. */
+  listen(place: GatewayPlace): L;
+}
+
+export class EdgeListeners<L extends { retire(): void }> {
+  readonly #deps: Deps<L>;
+  readonly #listeners = new Map<string, L>();
+  /** Ports that another program has, as the log was told of them. */
+  readonly #missing = new Set<string>();
+  #wanted: readonly GatewayPlace[] = [];
+  #retry: Timer | undefined;
+
+  constructor(deps: Deps<L>) {
+    this.#deps = deps;
+  }
+
+  get all(): readonly L[] {
+    return [...this.#listeners.values()];
+  }
+
+  /** Opens what is new and closes what is gone. */
+  follow(places: readonly GatewayPlace[]): void {
+    this.#wanted = places;
+    const keys = new Set(places.map(keyOf));
+    for (const [key, listener] of this.#listeners) {
+      if (keys.has(key)) continue;
+      listener.retire();
+      this.#listeners.delete(key);
+    }
+    for (const key of this.#missing) if (!keys.has(key)) this.#missing.delete(key);
+    this.#open();
+  }
+
+  #open(): void {
+    this.#retry?.cancel();
+    this.#retry = undefined;
+    for (const place of this.#wanted) {
+      const key = keyOf(place);
+      if (this.#listeners.has(key)) continue;
+      try {
+        this.#listeners.set(key, this.#deps.listen(place));
+        if (this.#missing.delete(key))
+          this.#deps.log.info("the gateway's port is free now", { ...place });
+      } catch (error) {
+        if (!(error instanceof CannotListen)) throw error;
+        if (!this.#missing.has(key))
+          this.#deps.log.error(`gateway: ${error.message}`, { ...place });
+        this.#missing.add(key);
+      }
+    }
+    if (this.#missing.size > 0)
+      this.#retry = this.#deps.loop.wheel.after(TRY_AGAIN_MS, () => this.#open());
+  }
+
+  /** Opens no more. Returns those that are open, which are the caller's to end. */
+  stop(): readonly L[] {
+    this.#retry?.cancel();
+    this.#wanted = [];
+    const { all } = this;
+    this.#listeners.clear();
+    return all;
+  }
+}

@@ -1,0 +1,141 @@
+// How one data thread shares its work with others that were started because it was busy, or leaves it to the first one when all is quiet: its
+// listeners (listener-sets.ts), local programs' connections that are between two requests, and those of peers, which are asked to dial
+// anew. What is under way stays where it began. worker.ts wires it.
+import type {
+  MovedConnection,
+  SharingFromThread,
+  SharingToThread,
+  ThreadPlace,
+} from "../control/supervisor/sharing-messages.ts";
+import type { Loop } from "../os/loop/loop.ts";
+import { endsOf, originalDestination } from "../os/loop/socket.ts";
+import type { ThreadCalls } from "../os/thread-listeners.ts";
+import type { MeshStreams } from "../protocol/mesh/mux/pool.ts";
+import type { DataPlane } from "../proxy/data-plane.ts";
+import type { ListenerSets } from "./listener-sets.ts";
+
+/** A busy connection is between two requests only for moments: it is looked for so often, and for so long. */
+const LOOK_EVERY_MS = 5;
+const SHARES_FOR_MS = 2_000;
+/** The same for a thread that leaves, on which little happens. */
+const LEAVES_EVERY_MS = 100;
+/** Connections that cost a look a millisecond or less. */
+const CONNECTIONS_PER_MS = 100;
+
+export interface SharingDeps {
+  readonly loop: Loop;
+  readonly plane: DataPlane;
+  readonly streams: MeshStreams;
+  readonly sets: ListenerSets;
+  readonly calls: ThreadCalls;
+  tell(message: SharingFromThread): void;
+  /** It leaves, and nothing is open any more. */
+  end(): void;
+  /** Beside the connections of the data plane. */
+  hasOthers(): boolean;
+}
+
+export class Sharing {
+  readonly #deps: SharingDeps;
+  #state: "serves" | "shares" | "leaves" | "ends" = "serves";
+  #to: readonly ThreadPlace[] = [];
+  /** Connections to give. */
+  #left = 0;
+  #nextMs = 0;
+  #untilMs = 0;
+  #turn = 0;
+
+  constructor(deps: SharingDeps) {
+    this.#deps = deps;
+  }
+
+  take(message: SharingToThread): void {
+    const { sets, streams, plane, loop, tell } = this.#deps;
+    switch (message.type) {
+      case "give_listeners": {
+        const { set, to } = message;
+        tell({ type: "gave_listeners", set, sockets: sets.give(set, to.epoll) });
+        return;
+      }
+      case "take_listeners":
+        sets.take(message.set, message.sockets);
+        return;
+      case "take_connections":
+        for (const { fd, workload } of message.connections)
+          sets.adopt(fd, workload, (stream) => plane.context.resumed.add(stream));
+        return;
+      case "share":
+        if (this.#state !== "serves" && this.#state !== "shares") return;
+        this.#begin("shares", message.to, Math.floor(plane.openConnections * message.part));
+        this.#untilMs = loop.nowMs() + SHARES_FOR_MS;
+        streams.spread(message.part);
+        return;
+      case "leave":
+        if (this.#state === "ends") return;
+        this.#begin("leaves", [message.to], Number.POSITIVE_INFINITY);
+        streams.drain();
+        return;
+      case "stay":
+        if (this.#state === "ends") return;
+        this.#state = "serves";
+        streams.resume();
+        tell({ type: "stays" });
+        return;
+    }
+  }
+
+  /** A successor is being told what there is: nothing changes hands until `leave` or `share` comes again. */
+  pause(): void {
+    if (this.#state !== "ends") this.#state = "serves";
+  }
+
+  #begin(state: "shares" | "leaves", to: readonly ThreadPlace[], connections: number): void {
+    this.#state = state;
+    this.#to = to;
+    this.#left = connections;
+    this.#nextMs = 0;
+  }
+
+  /** At the end of each turn, when all that it queued was sent. */
+  look(): void {
+    if (this.#state === "serves" || this.#state === "ends") return;
+    const { loop, plane } = this.#deps;
+    const nowMs = loop.nowMs();
+    if (nowMs < this.#nextMs) return;
+    const everyMs = this.#state === "leaves" ? LEAVES_EVERY_MS : LOOK_EVERY_MS;
+    this.#nextMs = nowMs + Math.max(everyMs, plane.openConnections / CONNECTIONS_PER_MS);
+    this.#give();
+    if (this.#state === "leaves") this.#endIfEmpty();
+    else if (this.#left <= 0 || nowMs > this.#untilMs) this.#state = "serves";
+  }
+
+  #give(): void {
+    const { plane, calls, tell } = this.#deps;
+    const given = new Map<number, MovedConnection[]>(this.#to.map(({ life }) => [life, []]));
+    const released = plane.release(this.#left, (fd) => {
+      const to = this.#to[this.#turn++ % this.#to.length];
+      if (to === undefined || !this.#mayGo(fd, to)) return false;
+      given.get(to.life)?.push({ fd, workload: calls.redirected.workloadOf(fd) });
+      return true;
+    });
+    this.#left -= released;
+    for (const [to, connections] of given)
+      if (connections.length > 0) tell({ type: "gave_connections", to, connections });
+  }
+
+  /** The other thread finds by the kernel alone where it was going. */
+  #mayGo(fd: number, to: ThreadPlace): boolean {
+    const { loop, plane } = this.#deps;
+    const ends = endsOf(loop, fd);
+    if (ends === undefined || !plane.isListener(ends.own.port)) return false;
+    const original = originalDestination(loop, fd, ends.peer.address.includes(":"));
+    return original !== undefined && loop.holdFor(to.epoll, fd);
+  }
+
+  #endIfEmpty(): void {
+    const { plane, streams, hasOthers, end } = this.#deps;
+    if (plane.openConnections > 0 || !streams.isDrained || hasOthers()) return;
+    this.#state = "ends";
+    end();
+  }
+}

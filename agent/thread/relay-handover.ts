@@ -1,0 +1,157 @@
+// Connects one data thread's RelayMover with its sockets, the main thread and the service manager. worker.ts wires it.
+import { MESH_ALPN_RESUME } from "../api/session/mesh-wire.ts";
+import type { Log } from "../base/log.ts";
+import { IGNORE, type Network } from "../base/net/net.ts";
+import { type MovedRelay, type MovedSocket, mapSockets } from "../base/net/relay-state.ts";
+import type { MovingFromThread, MovingToThread } from "../control/supervisor/moving-messages.ts";
+import type { SeriesTable } from "../observe/metrics/series.ts";
+import type { Loop } from "../os/loop/loop.ts";
+import { localEnd, originalDestination } from "../os/loop/socket.ts";
+import { Parcels } from "../os/tcp/fd-passing.ts";
+import { notifierOf } from "../os/tcp/listener-store.ts";
+import { TcpStream } from "../os/tcp/tcp.ts";
+import type { ThreadCalls } from "../os/thread-listeners.ts";
+import { Links } from "../protocol/mesh/tcp/resumable-streams.ts";
+import type { DataPlane } from "../proxy/data-plane.ts";
+import type { KeepRelays } from "../proxy/handover/relay-checkpoint.ts";
+import { RelayMover } from "../proxy/handover/relay-mover.ts";
+
+export interface MovingDeps {
+  readonly loop: Loop;
+  readonly network: Network;
+  readonly calls: ThreadCalls;
+  readonly metrics: SeriesTable;
+  readonly log: Log;
+  tell(message: MovingFromThread): void;
+}
+
+interface MovingConfig {
+  readonly notifySocket: string | undefined;
+  readonly inboundPort: number;
+  readonly containerPort: number;
+}
+
+const WARN_EVERY_MS = 1_000;
+
+export class Moving {
+  readonly links: Links;
+  readonly #config: MovingConfig;
+  readonly #deps: MovingDeps;
+  readonly #claims = new Map<number, (relay: MovedRelay | undefined) => void>();
+  #mover: RelayMover | undefined;
+  #turn = 0;
+  #warnedMs = Number.NEGATIVE_INFINITY;
+
+  constructor(config: MovingConfig, deps: MovingDeps) {
+    this.#config = config;
+    this.#deps = deps;
+    const { loop, network, metrics } = deps;
+    this.links = new Links(
+      { resumeAlpn: MESH_ALPN_RESUME },
+      {
+        network,
+        timers: loop.wheel,
+        soon: (task) => loop.again({ onReady: task }),
+        randomBytes: (count) => crypto.getRandomValues(new Uint8Array(count)),
+        onCut: () => metrics.counter("ironmesh_mesh_opaque_cut_total").add(),
+        onResumed: () => metrics.counter("ironmesh_connections_resumed_total").add(),
+        onNotResumed: (reason) => this.#countLost(reason, 1),
+      },
+    );
+  }
+
+  /** To be called once: the data plane needs the links, by way of its network. */
+  begin(plane: DataPlane): RelayMover {
+    const { notifySocket } = this.#config;
+    const { tell } = this.#deps;
+    this.#mover = new RelayMover(plane, {
+      links: this.links,
+      openSocket: (socket) => this.#open(socket),
+      park: (relay) => tell({ type: "parked", relay: this.#withCalls(plane, relay) }),
+      claim: (key, answer) => {
+        this.#claims.set(++this.#turn, answer);
+        tell({ type: "claim", turn: this.#turn, key });
+      },
+      keep: notifySocket === undefined ? undefined : this.#keeperFor(plane, notifySocket),
+      onLost: (reason) => this.#countLost(reason, 1),
+    });
+    return this.#mover;
+  }
+
+  take(message: MovingToThread): void {
+    switch (message.type) {
+      case "move_out":
+        this.#mover?.moveOut(message.limitMs);
+        return;
+      case "stop_moving":
+        this.#mover?.strand();
+        return;
+      case "adopt":
+        this.#mover?.adopt(message.relay);
+        return;
+      case "dropped":
+        this.#mover?.recordLost(message.relay);
+        return;
+      case "claimed": {
+        const answer = this.#claims.get(message.turn);
+        this.#claims.delete(message.turn);
+        answer?.(message.relay);
+        return;
+      }
+      case "lost":
+        this.#countLost(message.reason, message.count);
+        return;
+    }
+  }
+
+  #countLost(reason: string, count: number): void {
+    const { loop, metrics, log } = this.#deps;
+    metrics.counter("ironmesh_connections_lost_total", { reason }).add(count);
+    if (loop.nowMs() - this.#warnedMs < WARN_EVERY_MS) return;
+    this.#warnedMs = loop.nowMs();
+    const next = "see ironmesh_connections_lost_total and docs/upgrading.md";
+    log.warn("failed to resume a TCP connection: it was reset", { reason, next });
+  }
+
+  #keeperFor(plane: DataPlane, notifySocket: string): KeepRelays {
+    const { loop } = this.#deps;
+    const parcels = new Parcels(loop.room);
+    return (relays) => {
+      const records = relays.map((relay) => this.#withCalls(plane, relay));
+      const fd = parcels.store(records, notifierOf(loop, notifySocket));
+      if (fd === undefined) return undefined;
+      loop.hold(fd); // so that it is discarded if this thread dies
+      return () => {
+        loop.unwatch(fd);
+        parcels.discard(fd);
+      };
+    };
+  }
+
+  /** The next thread must know where a redirected connection was going, because conntrack may forget it. */
+  #withCalls(plane: DataPlane, relay: MovedRelay): MovedRelay {
+    const { loop, calls } = this.#deps;
+    return mapSockets(relay, (socket) => {
+      if (socket !== relay.down.end) return socket;
+      const { fd, peerAddress } = socket;
+      const { port } = localEnd(loop, fd);
+      if (!plane.isListener(port) || port === this.#config.inboundPort) return socket;
+      const to =
+        port === this.#config.containerPort
+          ? originalDestination(loop, fd, peerAddress.includes(":"))
+          : calls.redirected.destinationOf(fd);
+      return { ...socket, call: to && { to, workload: calls.redirected.workloadOf(fd) } };
+    });
+  }
+
+  #open({ fd, peerAddress: address, peerPort: port, call }: MovedSocket): TcpStream {
+    const { loop, calls } = this.#deps;
+    loop.unwatch(fd); // held for this thread by the main one
+    const stream = new TcpStream(loop, fd, IGNORE, { address, port }, false);
+    stream.markKept(); // the previous process may still have it open
+    const isOfContainer = call && localEnd(loop, fd).port === this.#config.containerPort;
+    if (isOfContainer) calls.container.note(stream, call.to);
+    calls.redirected.note(stream, isOfContainer ? undefined : call?.to, call?.workload);
+    return stream;
+  }
+}

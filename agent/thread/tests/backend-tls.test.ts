@@ -1,0 +1,213 @@
+// Gateways of the Gateway API call backends by TLS, as BackendTLSPolicies say: each field changes what a client gets from a real server.
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import { type AddressInfo, connect } from "node:net";
+import { createServer, type Server } from "node:tls";
+import { freePort } from "../../../test/support/base/free-port.ts";
+import { fieldsOf } from "../../../test/support/base/schema-fields.ts";
+import { gateway, route } from "../../../test/support/gateway/gateway-api-yaml.ts";
+import { appAt, RealEdge } from "../../../test/support/gateway/real-gateway.ts";
+import { testAuthority, testLeaf } from "../../../test/support/security/test-pki.ts";
+import { toldByTls } from "../../../test/support/security/tls-client-info.ts";
+import { backendTlsPolicySpec } from "../../api/gateway-api/backend-tls-policy.ts";
+
+let edge: RealEdge;
+let app: Server;
+let port: number;
+
+beforeAll(async () => {
+  edge = await RealEdge.start();
+  const { authority, directory } = edge;
+  await edge.keep("known");
+  await edge.keep("own", "edge.example.com");
+  await edge.keep("strangers");
+  await Bun.write(`${directory}/strangers/ca.crt`, (await testAuthority("another root")).pem);
+  const leaf = await testLeaf(authority, ["a.example.com", "spiffe://example.com/app"]);
+  app = createServer(
+    {
+      ...{ cert: leaf.certificates.join("\n"), key: leaf.keyPem, ca: authority.pem },
+      ...{ requestCert: true, rejectUnauthorized: false },
+    },
+    (socket) => {
+      const body = toldByTls(socket);
+      socket.on("error", () => {});
+      socket.on("data", () =>
+        socket.write(`HTTP/1.1 200 OK\r\ncontent-length: ${body.length}\r\n\r\n${body}`),
+      );
+    },
+  );
+  app.on("tlsClientError", () => {});
+  await new Promise<void>((resolve) => app.listen(0, "127.0.0.1", resolve));
+  port = await freePort();
+});
+afterAll(() => {
+  expect(edge.bugs).toEqual([]);
+  edge.stop();
+  app.close();
+});
+
+const HOSTNAME = "a.example.com";
+const KNOWN = { caCertificateRefs: [{ group: "", kind: "ConfigMap", name: "known" }] };
+const TARGET = { group: "networking.istio.io", kind: "ServiceEntry", name: "web" };
+const policy = (
+  validation: object,
+  { name = "web", target = {}, at = "" }: { name?: string; target?: object; at?: string } = {},
+): string => `
+apiVersion: gateway.networking.k8s.io/v1
+kind: BackendTLSPolicy
+metadata: { name: ${name}${at && `, creationTimestamp: "${at}"`} }
+spec: ${JSON.stringify({ targetRefs: [{ ...TARGET, ...target }], validation: { hostname: HOSTNAME, ...validation } })}
+---
+`;
+
+/** What a client of the gateway gets: the app's word on how it was called, or a status. `more`: of the Gateway. `declared`: as what the app is. */
+async function answer(yaml: string, more = "", declared = "web.test"): Promise<string> {
+  const backend = "{ group: networking.istio.io, kind: Hostname, name: web.test, port: 80 }";
+  edge.use(
+    appAt("web", (app.address() as AddressInfo).port).replace("web.test", declared) +
+      gateway(`[{ name: http, port: ${port}, protocol: HTTP }]`, more) +
+      route(`{ parentRefs: [{ name: public }], rules: [{ backendRefs: [${backend}] }] }`) +
+      yaml,
+  );
+  const response = await fetch(`http://127.0.0.1:${port}/`);
+  return response.ok ? response.text() : String(response.status);
+}
+const SERVED = `${HOSTNAME} nobody`;
+const names = (...all: readonly object[]) => ({ ...KNOWN, subjectAltNames: all });
+const uri = (text: string) => ({ type: "URI", uri: text });
+const host = (name: string) => ({ type: "Hostname", hostname: name });
+
+test("a backend is called as its policy says, and nobody gets through where it does not prove who it is", async () => {
+  const cases: readonly (readonly [string, string, string])[] = [
+    ["its own certificate", policy(KNOWN), SERVED],
+    ["hostname", policy({ ...KNOWN, hostname: "b.example.com" }), "503"],
+    [
+      "caCertificateRefs",
+      policy({ caCertificateRefs: [{ group: "", kind: "ConfigMap", name: "strangers" }] }),
+      "503",
+    ],
+    [
+      "several authorities",
+      policy({
+        caCertificateRefs: ["strangers", "known"].map((name) => ({
+          group: "",
+          kind: "Secret",
+          name,
+        })),
+      }),
+      SERVED,
+    ],
+    [
+      "an authority that is not there",
+      policy({ caCertificateRefs: [{ group: "", kind: "ConfigMap", name: "nowhere" }] }),
+      "503",
+    ],
+    ["wellKnownCACertificates", policy({ wellKnownCACertificates: "System" }), "503"],
+    [
+      "subjectAltNames of type URI, for which the hostname does not count",
+      policy({ ...names(uri("spiffe://example.com/app")), hostname: "b.example.com" }),
+      "b.example.com nobody",
+    ],
+    ["another URI", policy(names(uri("spiffe://example.com/other"))), "503"],
+    ["one of two names", policy(names(host("b.example.com"), host(HOSTNAME))), SERVED],
+    ["another name", policy(names(host("b.example.com"))), "503"],
+    ["sectionName", policy(KNOWN, { target: { sectionName: "http" } }), SERVED],
+  ];
+  const got: unknown[] = [];
+  for (const [what, yaml] of cases) got.push([what, await answer(yaml)]);
+  expect(got).toEqual(cases.map(([what, , expected]) => [what, expected]));
+});
+
+test("without a policy for it the backend is called in plaintext", async () => {
+  const plain = await answer("");
+  expect(plain).not.toBe(SERVED);
+  for (const target of [{ sectionName: "other" }, { name: "other" }])
+    expect(await answer(policy(KNOWN, { target }))).toBe(plain);
+  const elsewhere = policy(KNOWN).replace("{ name: web }", "{ name: web, namespace: other }");
+  expect(await answer(elsewhere)).toBe(plain);
+});
+
+test("a policy for a wildcard's entry holds for a name below it that has rules of its own", async () => {
+  const rule = `
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: { name: web }
+spec: { host: web.test, trafficPolicy: { loadBalancer: { simple: RANDOM } } }
+---
+`;
+  expect(await answer(policy(KNOWN) + rule, "", "'*.test'")).toBe(SERVED);
+});
+
+test("of two policies the first holds, and one for the port goes before one for the service", async () => {
+  const wrong = { ...KNOWN, hostname: "b.example.com" };
+  expect(await answer(policy(KNOWN, { name: "a" }) + policy(wrong, { name: "b" }))).toBe(SERVED);
+  expect(await answer(policy(wrong, { name: "a" }) + policy(KNOWN, { name: "b" }))).toBe("503");
+  const exact = policy(KNOWN, { name: "b", target: { sectionName: "http" } });
+  expect(await answer(policy(wrong, { name: "a" }) + exact)).toBe(SERVED);
+});
+
+test("a DestinationRule with `tls` for the service holds in the policy's place", async () => {
+  const rule = (trafficPolicy: string): string => `
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: { name: web }
+spec: { host: web.test, trafficPolicy: ${trafficPolicy} }
+---
+`;
+  const skips = "{ tls: { mode: SIMPLE, sni: c.example.com, insecureSkipVerify: true } }";
+  expect(await answer(policy(KNOWN) + rule(skips))).toBe("c.example.com nobody");
+  expect(await answer(policy(KNOWN) + rule("{ loadBalancer: { simple: RANDOM } }"))).toBe(SERVED);
+});
+
+test("backends are shown the Gateway's certificate, and are not called where it may not use that", async () => {
+  const ref = (more = "") => `{ clientCertificateRef: { name: own${more} } }`;
+  const shown = `${HOSTNAME} DNS:edge.example.com`;
+  expect(await answer(policy(KNOWN), `, tls: { backend: ${ref()} }`)).toBe(shown);
+  expect(await answer(policy(KNOWN), `, backendTLS: ${ref()}`)).toBe(shown);
+  const far = `, tls: { backend: ${ref(", namespace: certs")} }`;
+  expect(await answer(policy(KNOWN), far)).toBe("500");
+  const grant = `
+apiVersion: gateway.networking.k8s.io/v1
+kind: ReferenceGrant
+metadata: { name: allow, namespace: certs }
+spec:
+  from: [{ group: gateway.networking.k8s.io, kind: Gateway, namespace: default }]
+  to: [{ group: "", kind: Secret }]
+---
+`;
+  expect(await answer(policy(KNOWN) + grant, far)).toBe(shown);
+});
+
+test("connections of a TCPRoute go on by TLS too", async () => {
+  const backend = "{ group: networking.istio.io, kind: Hostname, name: web.test, port: 80 }";
+  const attached = `{ parentRefs: [{ name: public }], rules: [{ backendRefs: [${backend}] }] }`;
+  const heard = async (yaml: string): Promise<string> => {
+    edge.use(
+      appAt("web", (app.address() as AddressInfo).port) +
+        gateway(`[{ name: raw, port: ${port}, protocol: TCP }]`) +
+        route(attached).replace("HTTPRoute", "TCPRoute") +
+        yaml,
+    );
+    const client = connect(port, "127.0.0.1");
+    client.on("error", () => {});
+    client.write("hello");
+    return new Promise((resolve) => {
+      client.once("data", (bytes) => {
+        client.destroy();
+        resolve(bytes.toString().split("\r\n\r\n")[1] ?? "");
+      });
+      client.once("close", () => resolve("closed"));
+    });
+  };
+  expect(await heard(policy(KNOWN))).toBe(SERVED);
+  expect(await heard(policy({ ...KNOWN, hostname: "b.example.com" }))).toBe("closed");
+});
+
+test("every optional field has a case", () => {
+  expect(fieldsOf(backendTlsPolicySpec).map((path) => path.join("."))).toEqual([
+    "targetRefs.sectionName",
+    "validation.caCertificateRefs.group",
+    "validation.wellKnownCACertificates",
+    "validation.subjectAltNames.hostname",
+    "validation.subjectAltNames.uri",
+  ]);
+});

@@ -1,0 +1,142 @@
+// The rules by which the kernel counts calls. They have no verdict and change no packet. Each text is one line, because nft reads commands line by line.
+// No payload is stored: rules compare a connection's first bytes with constants, and count the port in the set of that protocol.
+import { OPENINGS, type Opening } from "../../agent/api/operator/observation.ts";
+
+/** Elements of one set. Further callers are not noted. */
+const SIZE = 65_535;
+/** The first of the ports that the kernel gives to clients (ip_local_port_range). */
+export const EPHEMERAL_FIRST = 32_768;
+const FAMILIES = [
+  { digit: "4", ip: "ip", type: "ipv4_addr" },
+  { digit: "6", ip: "ip6", type: "ipv6_addr" },
+] as const;
+type Family = (typeof FAMILIES)[number];
+const SYN = "tcp flags & (syn | ack) == syn";
+/** In 32-bit words: TCP's header without options, and with timestamps. Data of an established connection rarely has another. */
+const HEADER_WORDS = [5, 8];
+
+const BEGINS_WITH: readonly (readonly [Opening, string])[] = [
+  ...["GET", "POST", "PUT", "HEAD", "DELETE", "PATCH", "OPTIONS"].map(
+    (method) => ["http", `${method} /`] as const,
+  ),
+  ["http2", "PRI * HTTP/2"],
+  ["tls", "\x16\x03"], // a handshake record (RFC 8446 5.1)
+];
+
+const counted = (name: string, key: string): string =>
+  `set ${name} { typeof ${key}; size ${SIZE}; flags dynamic; };`;
+const each = (rules: (family: Family) => readonly string[]): string =>
+  FAMILIES.flatMap(rules).join(" ");
+const chain = (name: string, hook: string, priority: number, rules: string): string =>
+  `chain ${name} { type filter hook ${hook} priority ${priority}; policy accept; ${rules} };`;
+
+/** `ip`: the family's word in nft. */
+const KEYS = {
+  out: (ip: string) => `meta skuid . ${ip} daddr . tcp dport`,
+  sent: (ip: string) => `meta skuid . ${ip} daddr . udp dport`,
+  in: (ip: string) => `${ip} saddr . meta l4proto . th dport`,
+  boxout: (ip: string) => `${ip} saddr . ${ip} daddr . meta l4proto . th dport`,
+  boxin: (ip: string) => `${ip} saddr . ${ip} daddr . meta l4proto . ct original proto-dst`,
+  heldin: (ip: string) => `${ip} saddr . ${ip} daddr . meta l4proto . ct original proto-dst`,
+  heldout: (ip: string) =>
+    `${ip} saddr . ct original ${ip} daddr . meta l4proto . ct original proto-dst`,
+};
+const count = (set: keyof typeof KEYS, { digit, ip }: Family): string =>
+  `add @${set}${digit} { ${KEYS[set](ip)} counter };`;
+
+/** Calls are counted before and behind all rules that change a packet's addresses, so a caller that the firewall drops does not count. */
+export const tableText = (table: string): string =>
+  [
+    `table inet ${table} { flags owner;`,
+    "set datagrams { type inet_service; };",
+    each(({ digit, ip, type }) => [
+      ...(["out", "sent", "in", "boxout"] as const).map((set) =>
+        counted(set + digit, KEYS[set](ip)),
+      ),
+      `set boxes${digit} { type ${type}; };`,
+      `set fresh${digit} { type ${type} . inet_service . inet_service; size ${SIZE}; flags dynamic, timeout; timeout 30s; };`,
+    ]),
+    ...OPENINGS.map((opening) => counted(`began_${opening}`, "tcp dport")),
+    `chain opening { ${openingRules()} };`,
+    chain("out", "output", -310, each(outboundRules)),
+    chain(
+      "in",
+      "input",
+      310,
+      each((family) => [SYN, "udp dport @datagrams"].map((one) => `${one} ${count("in", family)}`)),
+    ),
+    chain("arriving", "prerouting", -310, each(arrivingRules)),
+    chain("leaving", "postrouting", 310, each(leavingRules)),
+    "}",
+  ].join(" ");
+
+/** A server's answers to clients' ports are no calls. */
+const outboundRules = (family: Family): readonly string[] => [
+  `${SYN} ${count("out", family)}`,
+  `udp dport < ${EPHEMERAL_FIRST} ${count("sent", family)}`,
+];
+
+/** A load of bytes beyond the packet ends a rule, so this matches packets with data. */
+const withData = (words: number): string => `tcp doff ${words} @th,${words * 32},8 <= 255`;
+
+/** A connection is in `fresh` from its first packet until either end sends data. */
+function arrivingRules(family: Family): readonly string[] {
+  const { digit, ip } = family;
+  const key = `${ip} saddr . tcp sport . tcp dport`;
+  const fromBox = `${ip} saddr @boxes${digit}`;
+  return [
+    `${fromBox} ${SYN} ${count("boxout", family)}`,
+    `${fromBox} udp dport < ${EPHEMERAL_FIRST} ${count("boxout", family)}`,
+    `${SYN} fib daddr type local add @fresh${digit} { ${key} };`,
+    ...HEADER_WORDS.map(
+      (words) =>
+        `${withData(words)} ${key} @fresh${digit} delete @fresh${digit} { ${key} } jump opening;`,
+    ),
+  ];
+}
+
+function leavingRules({ digit, ip }: Family): readonly string[] {
+  const key = `${ip} daddr . tcp dport . tcp sport`;
+  return HEADER_WORDS.map(
+    (words) =>
+      `${withData(words)} ${key} @fresh${digit} delete @fresh${digit} { ${key} } add @began_greeting { tcp sport counter };`,
+  );
+}
+
+function openingRules(): string {
+  const rules = HEADER_WORDS.flatMap((words) =>
+    BEGINS_WITH.map(([opening, text]) => {
+      const bytes = Buffer.from(text, "latin1");
+      const match = `@th,${words * 32},${bytes.length * 8} 0x${bytes.toString("hex")}`;
+      return `tcp doff ${words} ${match} add @began_${opening} { tcp dport counter } return;`;
+    }),
+  );
+  return [...rules, "add @began_other { tcp dport counter };"].join(" ");
+}
+
+/** Counts calls that nat leads to a container. The sets `held` note connections that are older than the watch, which the host's list of sockets
+ *  does not show. These rules would switch conntrack on, so only hosts with containers get them. */
+export const publishedText = (table: string): string =>
+  [
+    `table inet ${table} { flags owner;`,
+    each(({ digit, type }) =>
+      ["boxin", "heldin", "heldout"].map(
+        (set) =>
+          `set ${set}${digit} { type ${type} . ${type} . inet_proto . inet_service; size ${SIZE}; flags dynamic; };`,
+      ),
+    ),
+    chain("published", "postrouting", 90, each(publishedRules)),
+    "}",
+  ].join(" ");
+
+function publishedRules(family: Family): readonly string[] {
+  const { digit, ip } = family;
+  const toBox = `${ip} daddr @boxes${digit} ct status dnat ct direction original`;
+  const fromBox = `${ip} saddr @boxes${digit} ct direction original`;
+  return [
+    `${toBox} ${SYN} ${count("boxin", family)}`,
+    `${toBox} meta l4proto udp ${count("boxin", family)}`,
+    `${toBox} meta l4proto tcp ${count("heldin", family)}`,
+    `${fromBox} meta l4proto tcp ${count("heldout", family)}`,
+  ];
+}

@@ -1,0 +1,187 @@
+// The kernel counts who calls whom: a table of nftables without a verdict, owned by a process of nft. When that process ends, for whatever reason, the
+// kernel removes the table (`flags owner`, Linux 5.12, nft 1.0). Calls of a millisecond are counted too, which a look at open sockets would miss.
+import { type ChildProcess, spawn } from "node:child_process";
+import { OPENINGS, type Opening } from "../../agent/api/operator/observation.ts";
+import { type ListedTable, parseListing } from "../../agent/base/format/nft-listing.ts";
+import { CommandFailure } from "../base/failure.ts";
+import { runProgram } from "../check/reading/program.ts";
+import { publishedText, tableText } from "./counter-rules.ts";
+
+/** Two watches do not meet. */
+const TABLE = `ironmesh_observed_${process.pid}`;
+
+type Protocol = "tcp" | "udp";
+const UDP: Protocol = "udp";
+
+export interface Tallied {
+  readonly received: readonly {
+    readonly from: string;
+    readonly protocol: Protocol;
+    readonly port: number;
+    readonly count: number;
+  }[];
+  readonly opened: readonly {
+    readonly uid: number;
+    /** Absent: TCP. */
+    readonly protocol?: Protocol;
+    readonly to: string;
+    readonly port: number;
+    readonly count: number;
+  }[];
+}
+
+/** A call to or from a container. */
+export interface Crossing {
+  readonly from: string;
+  readonly to: string;
+  readonly protocol: Protocol;
+  /** As the caller dialled it. */
+  readonly port: number;
+  readonly count: number;
+}
+
+export interface Counted extends Tallied {
+  readonly openings: readonly {
+    readonly port: number;
+    readonly opening: Opening;
+    readonly count: number;
+  }[];
+  /** `to` is a container's address. */
+  readonly published: readonly Crossing[];
+  /** `from` is a container's address. */
+  readonly ofContainers: readonly Crossing[];
+}
+
+const ANSWERS_WITHIN_MS = 10_000;
+const RETRY_WITHIN_MS = 120_000;
+
+export class Tally {
+  readonly #owner: ChildProcess;
+  #said = "";
+  #udp = "";
+  #hasContainers = false;
+
+  private constructor(owner: ChildProcess) {
+    this.#owner = owner;
+    const note = (text: string): void => {
+      this.#said = (this.#said + text).slice(-2_000);
+    };
+    owner.stderr?.setEncoding("utf8").on("data", note);
+    owner.on("error", ({ message }) => note(message));
+    owner.stdin?.on("error", () => {}); // it has ended, which the next question tells
+  }
+
+  /** Resolves when calls are counted. Rejects where this kernel, or its nft, cannot. */
+  static async start(): Promise<Tally> {
+    const PATH = `${process.env["PATH"] ?? ""}:/usr/sbin:/sbin`;
+    const env = { ...process.env, PATH };
+    // Ctrl-C and service managers signal all that runs here; this one ends with its input, after the last question.
+    const command = ["-c", "trap '' INT TERM; exec nft -i"];
+    const tally = new Tally(spawn("sh", command, { stdio: ["pipe", "ignore", "pipe"], env }));
+    tally.#tell(tableText(TABLE));
+    for (let waited = 0; (await tally.#list()) === undefined; waited += 50) {
+      const hasFailed = waited >= ANSWERS_WITHIN_MS || tally.#said !== "";
+      await new Promise((resolve) => setTimeout(resolve, 50)); // the rest of what it says comes, too
+      if (!hasFailed) continue;
+      tally.stop();
+      const [first = "nft does not answer"] = tally.#said.trim().split("\n");
+      throw new CommandFailure(
+        `calls cannot be counted on this host: ${first}`,
+        "it takes nft 1.0 and Linux 5.12; nothing was changed",
+      );
+    }
+    return tally;
+  }
+
+  #tell(line: string): void {
+    this.#owner.stdin?.write(`${line}\n`);
+  }
+
+  /** Ports whose datagrams are counted from now on. */
+  watchDatagrams(ports: readonly number[]): void {
+    const text = [...new Set(ports)].sort((a, b) => a - b).join(", ");
+    if (text === this.#udp) return;
+    this.#udp = text;
+    this.#tell(`flush set inet ${TABLE} datagrams`);
+    if (text !== "") this.#tell(`add element inet ${TABLE} datagrams { ${text} }`);
+  }
+
+  /** Calls to and from this container are counted from now on. */
+  watchContainer(address: string): void {
+    if (!this.#hasContainers) this.#tell(publishedText(TABLE));
+    this.#hasContainers = true;
+    this.#tell(`add element inet ${TABLE} boxes${address.includes(":") ? 6 : 4} { ${address} }`);
+  }
+
+  read(): Promise<Counted> {
+    return readTally((withinMs) => this.#list(withinMs));
+  }
+
+  async #list(withinMs = ANSWERS_WITHIN_MS): Promise<string | undefined> {
+    const { code, stdout } = await runProgram(["nft", "list", "table", "inet", TABLE], withinMs);
+    return code === 0 ? stdout : undefined;
+  }
+
+  stop(): void {
+    this.#owner.kill("SIGKILL");
+  }
+}
+
+/** Lists again after a failure: Ctrl-C ends a running nft too, and a busy host may need longer. */
+export async function readTally(
+  list: (withinMs: number) => Promise<string | undefined>,
+): Promise<Counted> {
+  let reason = "";
+  for (const withinMs of [ANSWERS_WITHIN_MS, RETRY_WITHIN_MS]) {
+    const text = await list(withinMs);
+    const listed = parseListing(text ?? "");
+    if (listed.ok && listed.value[0] !== undefined) return countedIn(listed.value[0]);
+    reason = listed.ok ? "the nft process that counts them has ended" : listed.error;
+  }
+  throw new CommandFailure(`failed to read the counted calls: ${reason}`, "start the watch again");
+}
+
+const protocolOf = (word: string | undefined): Protocol =>
+  word === "udp" || word === "17" ? "udp" : "tcp";
+
+/** `held` counts packets, so each of them counts as one call, and only if no first packet was seen. */
+function withHeld(begun: readonly Crossing[], held: readonly Crossing[]): readonly Crossing[] {
+  const all = [...held.map((one) => ({ ...one, count: 1 })), ...begun];
+  return [
+    ...new Map(
+      all.map((one) => [`${one.from} ${one.to} ${one.protocol} ${one.port}`, one]),
+    ).values(),
+  ];
+}
+
+function countedIn({ sets }: ListedTable): Counted {
+  /** Of both families. */
+  const elements = (wanted: string) =>
+    [wanted, `${wanted}4`, `${wanted}6`]
+      .flatMap((name) => sets.get(name) ?? [])
+      .flatMap(({ key, packets }) => (key.at(-1) === "0" ? [] : [{ key, count: packets }]));
+  const opened = (set: string) =>
+    elements(set).map(({ key: [uid, to, port], count }) => ({
+      ...{ uid: Number(uid), to: String(to), port: Number(port), count },
+    }));
+  const crossing = (set: string): readonly Crossing[] =>
+    elements(set).map(({ key: [from, to, protocol, port], count }) => ({
+      ...{ from: String(from), to: String(to), port: Number(port), count },
+      protocol: protocolOf(protocol),
+    }));
+  return {
+    received: elements("in").map(({ key: [from, protocol, port], count }) => ({
+      ...{ from: String(from), protocol: protocolOf(protocol), port: Number(port), count },
+    })),
+    opened: [...opened("out"), ...opened("sent").map((one) => ({ ...one, protocol: UDP }))],
+    openings: OPENINGS.flatMap((opening) =>
+      elements(`began_${opening}`).map(({ key, count }) => ({
+        port: Number(key[0]),
+        opening,
+        count,
+      })),
+    ),
+    published: withHeld(crossing("boxin"), crossing("heldin")),
+    ofContainers: withHeld(crossing("boxout"), crossing("heldout")),
+  };
+}

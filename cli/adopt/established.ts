@@ -1,0 +1,51 @@
+// Connections that were there before the kernel began to count: replication and pools of databases hold theirs for weeks, and need them again.
+import { addressOf } from "../check/reading/sockets.ts";
+import { readText } from "../host/text.ts";
+import type { Tallied } from "./counters.ts";
+
+const ESTABLISHED = "01";
+/** A dual-stack socket shows an IPv4 peer behind this prefix (::ffff:0:0/96). */
+const MAPPED = /^0{16}FFFF0000(?=.{8}$)/;
+const ROW =
+  /^ *[0-9]+: [0-9A-F]+:([0-9A-F]{4}) ([0-9A-F]+):([0-9A-F]{4}) ([0-9A-F]{2}) \S+ \S+ \S+ +([0-9]+) /gm;
+
+/** `isServed`: a program of this host listens on that port. */
+export function readStanding(isServed: (port: number) => boolean): Tallied {
+  return standingIn(
+    ["tcp", "tcp6"].map((table) => readText(`/proc/net/${table}`) ?? "").join("\n"),
+    isServed,
+  );
+}
+
+/** `text`: as /proc/net/tcp has it (proc_net(5)). */
+export function standingIn(text: string, isServed: (port: number) => boolean): Tallied {
+  const received: Tallied["received"][number][] = [];
+  const opened: Tallied["opened"][number][] = [];
+  for (const [, local = "", peer = "", remote = "", state, uid] of text.matchAll(ROW)) {
+    if (state !== ESTABLISHED) continue;
+    const address = addressOf(peer.replace(MAPPED, ""));
+    const port = Number.parseInt(local, 16);
+    if (isServed(port)) received.push({ protocol: "tcp", port, from: address, count: 1 });
+    else
+      opened.push({ uid: Number(uid), to: address, port: Number.parseInt(remote, 16), count: 1 });
+  }
+  return { received, opened };
+}
+
+/** What was counted, and once what stood before. */
+export function withStanding(counted: Tallied, before: Tallied): Tallied {
+  const merge = <Call extends { readonly count: number }>(
+    calls: readonly Call[],
+    older: readonly Call[],
+  ): readonly Call[] => {
+    const keyOf = ({ count: _, ...call }: Call): string =>
+      JSON.stringify(Object.entries(call).toSorted());
+    const all = new Map(older.map((call) => [keyOf(call), call]));
+    for (const call of calls) all.set(keyOf(call), call);
+    return [...all.values()];
+  };
+  return {
+    received: merge(counted.received, before.received),
+    opened: merge(counted.opened, before.opened),
+  };
+}

@@ -1,0 +1,191 @@
+// `meshctl secret` against a real server: the hosts that need a certificate get it, and nobody else ever sees the key.
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
+import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import type { GivenCredential } from "../../agent/api/session/credentials.ts";
+import type { ServerMessage } from "../../agent/api/session/session.ts";
+import { ANNOUNCED } from "../../agent/policy/fail-closed/enforced-fields.ts";
+import { meshctl as runMeshctl } from "../../test/support/base/cli-terminal.ts";
+import { eventually } from "../../test/support/hosts/hosts.ts";
+import { testAuthority, testLeaf } from "../../test/support/security/test-pki.ts";
+import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
+
+const directory = mkdtempSync(join(tmpdir(), "ironmesh-secret-"));
+const env = { IRONMESH_CONFIG: join(directory, "contexts.json") };
+const meshctl = (...words: string[]) => runMeshctl(words, { env });
+const file = (name: string, text: string): string => {
+  writeFileSync(join(directory, name), text);
+  return join(directory, name);
+};
+const DAY = 86_400_000;
+const authority = await testAuthority();
+const leaf = await testLeaf(authority, ["shop.example.com"], 60 * DAY);
+const secretKey = leaf.keyPem.split("\n")[2] ?? "";
+const pem = { cert: leaf.certificates.join("\n"), key: leaf.keyPem };
+const files = ["--cert", file("cert.pem", pem.cert), "--key", file("key.pem", pem.key)];
+
+const edge = {
+  apiVersion: "ironmesh.dev/v1",
+  kind: "Workload",
+  metadata: { name: "edge", namespace: "default", labels: { istio: "ingressgateway" } },
+  spec: { hosts: ["edge-1", "ungranted"], serviceAccount: "edge", process: { agent: true } },
+};
+const gateway = (credentialName: string) => ({
+  apiVersion: "networking.istio.io/v1",
+  kind: "Gateway",
+  metadata: { name: "public", namespace: "default" },
+  spec: {
+    selector: { istio: "ingressgateway" },
+    servers: [
+      {
+        port: { number: 443, name: "https", protocol: "HTTPS" },
+        hosts: ["shop.example.com"],
+        tls: { mode: "MUTUAL", credentialName },
+      },
+    ],
+  },
+});
+
+let mesh: ReportingMesh;
+/** What each host holds, as its session told it. */
+const held = new Map<string, readonly GivenCredential[]>();
+
+beforeAll(async () => {
+  mesh = await ReportingMesh.start();
+  const { url, caSha256, operatorTokenFile } = mesh.registry;
+  await meshctl("login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile);
+  for (const [host, address, account] of [
+    ["edge-1", "10.0.0.1", "edge"],
+    ["ungranted", "10.0.0.2", "web"],
+    ["inner", "10.0.0.3", "web"],
+  ] as const) {
+    await mesh.joinAs(host, address, { speaks: ["credentials"], runs: ANNOUNCED }, account);
+    mesh.agent(host).socket.on("message", (data) => {
+      const message = JSON.parse(String(data)) as ServerMessage;
+      if (message.type === "credentials") held.set(host, message.credentials);
+    });
+  }
+  await mesh.apply([edge, gateway("shop")]);
+});
+afterAll(async () => {
+  await mesh.close();
+  rmSync(directory, { recursive: true });
+});
+beforeEach(() => held.clear());
+
+const namesAt = async (host: string): Promise<string[] | undefined> => {
+  await mesh.heard("edge-1");
+  await mesh.heard(host);
+  return held.get(host)?.map(({ name }) => name);
+};
+
+test("only hosts whose agents serve a Gateway that names it get the certificate, and get its successor", async () => {
+  const created = await meshctl("secret", "create", "shop", ...files);
+  expect(created.out).toBe("secret shop is created, for edge-1");
+  await eventually("it has come", async () => (await namesAt("edge-1"))?.length === 1);
+  expect(await namesAt("edge-1")).toEqual(["shop"]);
+  expect(held.get("edge-1")?.[0]?.pair).toContain(secretKey);
+  for (const host of ["ungranted", "inner"]) expect(await namesAt(host)).toBeUndefined();
+  held.clear();
+  const replaced = await meshctl("secret", "create", "shop", ...files);
+  expect(replaced.out).toBe("secret shop is replaced, for edge-1");
+  await eventually("its successor has come", async () => (await namesAt("edge-1"))?.length === 1);
+  expect(await namesAt("edge-1")).toEqual(["shop"]);
+});
+
+test("Secrets of Kubernetes are taken as they are printed, with authorities where Istio looks for them", async () => {
+  const base64 = (text: string): string => Buffer.from(text).toString("base64");
+  const secret = (name: string, data: object) => ({
+    ...{ apiVersion: "v1", kind: "Secret", metadata: { name, namespace: "istio-system" }, data },
+  });
+  const list = {
+    kind: "List",
+    items: [
+      secret("shop", { "tls.crt": base64(pem.cert), "tls.key": base64(pem.key) }),
+      secret("shop-cacert", { cacert: base64(authority.pem) }),
+    ],
+  };
+  const { exitCode, out } = await runMeshctl(["secret", "create", "-f", "-"], {
+    env,
+    stdin: JSON.stringify(list),
+  });
+  expect([exitCode, out.split("\n").length]).toEqual([0, 2]);
+  // The server sends each secret by itself.
+  await eventually("both have come", async () => (await namesAt("edge-1"))?.length === 2);
+  expect(await namesAt("edge-1")).toEqual(["shop", "shop-cacert"]);
+  const revoked = secret("shop", { ...list.items[0]?.data, "ca.crl": "" });
+  const refused = await runMeshctl(["secret", "create", "-f", "-"], {
+    env,
+    stdin: JSON.stringify(revoked),
+  });
+  expect([refused.exitCode, refused.err]).toEqual([2, expect.stringContaining("caCrl")]);
+});
+
+test("a ConfigMap of Kubernetes gives authorities, in plain text", async () => {
+  const map = (name: string, data: object) => ({
+    ...{ apiVersion: "v1", kind: "ConfigMap", metadata: { name }, data },
+  });
+  const create = (...items: readonly object[]) =>
+    runMeshctl(["secret", "create", "-f", "-"], {
+      env,
+      stdin: JSON.stringify({ kind: "List", items }),
+    });
+  const given = await create(map("other", { a: "b" }), map("clients", { "ca.crt": authority.pem }));
+  expect([given.exitCode, given.out]).toEqual([0, expect.stringContaining("secret clients is ")]);
+  const none = await create(map("other", { a: "b" }));
+  expect([none.exitCode, none.err]).toEqual([
+    1,
+    expect.stringContaining("no ConfigMap with ca.crt"),
+  ]);
+});
+
+test("no list, resource, audit or file of the server shows a key", async () => {
+  await meshctl("secret", "create", "shop", ...files);
+  const listed = await meshctl("secret", "list");
+  expect(listed.out).toMatch(/^shop +shop\.example\.com +test root +60d +edge-1 +/m);
+  const audit = await meshctl("audit");
+  expect(audit.out).toMatch(/replace secret shop/);
+  const shown = [
+    await meshctl("secret", "list", "-o", "json"),
+    await meshctl("get", "all", "-o", "json"),
+    await meshctl("status", "-o", "json"),
+    audit,
+  ];
+  for (const { out } of shown) expect(out).not.toContain(secretKey);
+  const stateDir = join(mesh.registry.operatorTokenFile, "..");
+  for (const name of readdirSync(stateDir, { recursive: true, encoding: "utf8" }))
+    if (/\.(?:db|sqlite|wal)|-wal$/.test(name))
+      expect(readFileSync(join(stateDir, name)).includes(secretKey)).toBe(false);
+});
+
+test("a certificate that ends within two weeks is told by status, and one that no host needs is not", async () => {
+  expect((await meshctl("status")).err).toBe("");
+  const short = await testLeaf(authority, ["shop.example.com"], 9 * DAY);
+  const soon = [
+    ...["--cert", file("soon.pem", short.certificates.join(""))],
+    ...["--key", file("soon.key", short.keyPem)],
+  ];
+  await meshctl("secret", "create", "unused", ...soon);
+  expect((await meshctl("status")).err).toBe("");
+  await meshctl("secret", "create", "shop", ...soon);
+  expect((await meshctl("status")).err).toContain("the certificate of secret shop ends in 9d");
+});
+
+test("hosts give up what is deleted or what no Gateway names any more", async () => {
+  await meshctl("secret", "create", "shop", ...files);
+  // The server sends credentials after the version that needs them.
+  const untilIt = (has: boolean): Promise<true> =>
+    eventually(
+      `edge-1 ${has ? "has" : "gave up"} it`,
+      async () => (await namesAt("edge-1"))?.includes("shop") === has,
+    );
+  await mesh.apply([gateway("other")]);
+  await untilIt(false);
+  await mesh.apply([gateway("shop")]);
+  await untilIt(true);
+  expect((await meshctl("secret", "delete", "shop")).exitCode).toBe(0);
+  await untilIt(false);
+  const again = await meshctl("secret", "delete", "shop");
+  expect([again.exitCode, again.err]).toEqual([1, expect.stringContaining("meshctl secret list")]);
+});

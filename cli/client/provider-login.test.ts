@@ -1,0 +1,213 @@
+// `meshctl login --oidc` against a real config server and the real oidc-provider, which serves HTTPS with a CA of its own.
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { decodeJwt, generateKeyPair, type JWTPayload, SignJWT, UnsecuredJWT } from "jose";
+import type { FinishResponse, StartResponse } from "../../agent/api/operator/oidc.ts";
+import { meshctl } from "../../test/support/base/cli-terminal.ts";
+import {
+  browse,
+  CLIENT,
+  type LoginIssuer,
+  PUBLIC_CLIENT,
+  startLoginIssuer,
+} from "../../test/support/security/login-issuer.ts";
+import { ask } from "../../test/support/server/config-server-client.ts";
+import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
+
+const directory = mkdtempSync(join(tmpdir(), "ironmesh-oidc-"));
+const envOf = (name: string) => ({ IRONMESH_CONFIG: join(directory, `${name}.json`) });
+const as = (name: string, ...words: string[]) => meshctl(words, { env: envOf(name) });
+const PEOPLE = {
+  ann: { email: "ann@example.com", email_verified: true, groups: ["shop-team"] },
+  bob: { preferred_username: "bob", realm_access: { roles: ["platform"] } },
+  eve: { email: "boss@example.com", email_verified: false },
+};
+let mesh: ReportingMesh;
+let issuer: LoginIssuer;
+let known: string[];
+
+const setProvider = (...more: string[]) =>
+  meshctl(
+    [
+      "oidc",
+      "set",
+      "--issuer",
+      issuer.settings.issuer,
+      "--ca-file",
+      join(directory, "ca.pem"),
+      ...more,
+    ],
+    { env: envOf("admin"), stdin: CLIENT.secret },
+  );
+const CONFIDENTIAL = ["--client-id", CLIENT.id, "--client-secret-file", "-"];
+
+/** The person opens the printed URL while the CLI waits for the second time, or while it asks for the answer. */
+function logIn(name: string, ...words: string[]) {
+  let waits = 0;
+  const visit = (printed: string) =>
+    browse(/^ +(https:\S+)$/m.exec(printed)?.[1] ?? "", name, issuer.settings.caPem);
+  return meshctl(["login", ...words], {
+    env: envOf(name),
+    person: {
+      type: visit,
+      wait: async (printed) => void (++waits === 2 && (await visit(printed))),
+    },
+  });
+}
+
+async function begun(name: string): Promise<{ handle: string; answer: string }> {
+  const { body } = await ask<StartResponse>(mesh.registry, "POST", "/v1/oidc/start", {
+    isPasted: true,
+  });
+  return { handle: body.handle, answer: await browse(body.url, name, issuer.settings.caPem) };
+}
+const finish = (request: object) =>
+  ask<FinishResponse>(mesh.registry, "POST", "/v1/oidc/finish", request);
+
+beforeAll(async () => {
+  mesh = await ReportingMesh.start();
+  const { url, caSha256, operatorTokenFile } = mesh.registry;
+  known = [url, "--ca-sha256", caSha256];
+  issuer = await startLoginIssuer([url], PEOPLE, true);
+  writeFileSync(join(directory, "ca.pem"), issuer.settings.caPem ?? "");
+  await as("admin", "login", ...known, "--token-file", operatorTokenFile);
+});
+afterAll(async () => {
+  await Promise.all([mesh.close(), issuer.stop()]);
+  rmSync(directory, { recursive: true });
+});
+
+test("a provider is stored only if the server trusts its certificate and it calls itself the same", async () => {
+  expect((await logIn("ann", ...known, "--oidc")).err).toContain("meshctl oidc set");
+  const refusalOf = async (more: object) =>
+    (await mesh.ask("PUT", "/v1/oidc", { ...issuer.settings, ...more })).body.error;
+  expect((await refusalOf({ caPem: undefined })).message).toMatch(/certificate/i);
+  expect((await refusalOf({ issuer: `${issuer.settings.issuer}/` })).message).toContain(
+    "calls itself",
+  );
+  expect((await refusalOf({ issuer: "http://id.example.com" })).code).toBe("invalid_body");
+  const set = await setProvider(...CONFIDENTIAL);
+  expect(set.out).toContain(`${mesh.registry.url}/dashboard/oidc/callback`);
+  await as("admin", "oidc", "bind", "group:shop-team", "write:shop");
+  await as("admin", "oidc", "bind", "email:Boss@example.com", "admin");
+  const shown = (await as("admin", "oidc", "show", "-o", "json")).out;
+  expect(shown).toContain("email:boss@example.com");
+  expect(shown).not.toContain(CLIENT.secret);
+});
+
+test("the device flow logs in without a local browser, the group gives the role, and the audit names the person", async () => {
+  const loggedIn = await logIn("ann", ...known, "--oidc");
+  expect(loggedIn.err).toMatch(/confirm the code [A-Z]{4}-[A-Z]{4}/);
+  expect(loggedIn.out).toMatch(/as oidc:ann@example\.com;.*\nroles: write:shop$/);
+  expect((await as("ann", "whoami")).out).toMatch(/^subject +group:shop-team$/m);
+  expect(await as("ann", "dashboard", "--token")).toMatchObject({ exitCode: 1, out: "" });
+  const apply = (namespace: string) =>
+    meshctl(["apply", "-f", "-"], {
+      env: envOf("ann"),
+      stdin: `{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: a, namespace: ${namespace}}, spec: {}}`,
+    });
+  expect((await apply("shop")).exitCode).toBe(0);
+  expect((await apply("bank")).err).toContain("needs the role write:bank or admin");
+  const audit = (await as("ann", "audit", "--who", "oidc:ann@example.com")).out;
+  expect(audit).toContain("apply AuthorizationPolicy shop/a");
+  expect(audit).toContain(
+    `log in to the CLI from loopback as sub:ann of ${issuer.settings.issuer}`,
+  );
+});
+
+test("a person without a binding is refused and sees what arrived; an unverified address gives no role", async () => {
+  const refused = await logIn("eve", ...known, "--paste");
+  expect(refused.exitCode).toBe(1);
+  expect(refused.err).toContain('The provider sent sub:eve, and no groups in the claim "groups"');
+});
+
+test("an answer works once, and only with the handle of its own login", async () => {
+  const [one, other] = [await begun("ann"), await begun("ann")];
+  expect((await finish({ ...one, handle: other.handle })).body.error.code).toBe("other_login");
+  const stolen = new URL(one.answer);
+  stolen.searchParams.set("state", new URL(other.answer).searchParams.get("state") ?? "");
+  expect((await finish({ ...other, answer: stolen.href })).body.error.message).toContain(
+    "invalid_grant",
+  );
+  expect((await finish({ ...other, handle: `A${other.handle}` })).body.error.code).toBe(
+    "login_over",
+  );
+  expect((await finish(other)).body).toMatchObject({ is: "done" });
+  expect((await finish(other)).body.error.message).toContain("invalid_grant");
+});
+
+test("an ID token of another key, client, issuer, login or time is refused", async () => {
+  const header = { alg: "RS256", kid: issuer.key.kid ?? "" };
+  const signed = (more: object) => (claims: JWTPayload) =>
+    new SignJWT({ ...claims, ...more }).setProtectedHeader(header).sign(issuer.key);
+  const { privateKey } = await generateKeyPair("RS256");
+  const forgers: readonly ((claims: JWTPayload) => Promise<string>)[] = [
+    signed({}),
+    signed({ aud: PUBLIC_CLIENT }),
+    signed({ iss: "https://other.example.com" }),
+    signed({ nonce: "other" }),
+    signed({ exp: Math.floor(Date.now() / 1000) - 600 }),
+    (claims) => new SignJWT(claims).setProtectedHeader(header).sign(privateKey),
+    (claims) =>
+      new SignJWT(claims).setProtectedHeader({ alg: "HS256" }).sign(Buffer.from(CLIENT.secret)),
+    (claims) => Promise.resolve(new UnsecuredJWT(claims).encode()),
+  ];
+  const statuses: number[] = [];
+  for (const forger of forgers) {
+    issuer.forge = (token) => forger(decodeJwt(token));
+    statuses.push((await finish(await begun("ann"))).status);
+  }
+  issuer.forge = undefined;
+  expect(statuses).toEqual([200, 502, 502, 502, 502, 502, 502, 502]);
+});
+
+test("an open session follows its bindings, and ends by revoke and by logout", async () => {
+  await as("admin", "oidc", "unbind", "group:shop-team");
+  expect((await as("ann", "whoami")).err).toContain("no binding gives you a role any more");
+  await as("admin", "oidc", "bind", "group:shop-team", "admin");
+  expect((await as("ann", "token", "create", "--host", "vm-9")).exitCode).toBe(0);
+  expect((await as("ann", "operator", "create", "spare")).exitCode).toBe(0);
+  expect((await as("admin", "oidc", "sessions")).out).toMatch(
+    /^oidc:ann@example\.com +admin +CLI/m,
+  );
+  expect((await as("admin", "oidc", "revoke", "oidc:ann@example.com")).err).toContain("spare");
+  expect((await as("ann", "whoami")).err).toContain("meshctl login --oidc");
+  expect((await as("admin", "token", "list")).out).not.toContain("vm-9");
+  expect((await logIn("ann", "--paste")).out).toContain("roles: admin");
+  expect((await as("ann", "logout")).out).toBe("logged out");
+  expect((await as("admin", "oidc", "sessions")).out).toBe("no person is logged in");
+});
+
+test("a public client without the device flow falls back to pasting, and groups may be a nested claim", async () => {
+  await logIn("ann", "--paste");
+  await setProvider(
+    "--client-id",
+    PUBLIC_CLIENT,
+    "--public-client",
+    "--groups-claim",
+    "realm_access.roles",
+  );
+  expect((await as("ann", "whoami")).exitCode).toBe(1);
+  await as("admin", "oidc", "bind", "group:platform", "read");
+  expect((await as("bob", "login", ...known, "--oidc")).err).toContain("no answer was pasted");
+  expect((await logIn("bob", ...known, "--oidc")).out).toMatch(
+    /as oidc:bob~\w{12};.*\nroles: read$/,
+  );
+});
+
+test("without the provider the server starts, and sessions and tokens work; a session and a login end with their time", async () => {
+  const late = await begun("bob");
+  await issuer.stop();
+  await mesh.registry.close();
+  await mesh.restart();
+  expect((await as("bob", "whoami")).exitCode).toBe(0);
+  expect((await as("bob", "login", "--oidc")).err).toContain(
+    "operator tokens work without the provider",
+  );
+  mesh.pass(8 * 3_600_000);
+  expect((await as("bob", "whoami")).err).toContain("your session has expired");
+  expect((await finish(late)).body.error.code).toBe("login_over");
+  expect((await as("admin", "oidc", "remove")).exitCode).toBe(0);
+});

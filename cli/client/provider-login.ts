@@ -1,0 +1,61 @@
+// The CLI's part of a login by OpenID Connect. It opens no port and no browser, so it works over SSH. The person uses a browser anywhere.
+import type { FinishResponse, StartResponse } from "../../agent/api/operator/oidc.ts";
+import { CommandFailure } from "../base/failure.ts";
+import type { Terminal } from "../base/terminal.ts";
+import { clean } from "../output/output.ts";
+import { Refusal, type ServerClient } from "./server-client.ts";
+
+type LoggedIn = Extract<FinishResponse, { readonly is: "done" }>;
+
+/** RFC 8628 3.5. */
+const SLOW_DOWN_MS = 5_000;
+const INTERVAL_MAX_MS = 60_000;
+
+export async function logInByProvider(
+  terminal: Terminal,
+  client: ServerClient,
+  isPasted: boolean,
+): Promise<LoggedIn> {
+  const started = await client.startLogin({ isPasted }).catch((error: unknown) => {
+    if (!(error instanceof Refusal) || error.code !== "unauthorized") throw error;
+    throw new CommandFailure(
+      `the config server at ${client.server} is too old for a login by OpenID Connect`,
+      "upgrade it, or log in with an operator token",
+    );
+  });
+  terminal.err(`Open this in a browser, on any machine:\n\n  ${clean(started.url)}\n`);
+  if (started.device !== undefined)
+    return confirmed(terminal, client, started.handle, started.device);
+  terminal.err(
+    "After the login, paste the text that the page shows. If that page does not load, paste the URL from the address bar.",
+  );
+  const answer = (await terminal.readSecret("answer")).trim();
+  const finished =
+    answer === "" ? undefined : await client.finishLogin({ handle: started.handle, answer });
+  if (finished?.is === "done") return finished;
+  throw new CommandFailure(
+    "no answer was pasted",
+    "scripts log in with an operator token: `meshctl operator create NAME --role ROLE`",
+  );
+}
+
+/** The server ends the wait: it refuses the handle after ten minutes. */
+async function confirmed(
+  terminal: Terminal,
+  client: ServerClient,
+  handle: string,
+  { userCode, intervalSeconds }: NonNullable<StartResponse["device"]>,
+): Promise<LoggedIn> {
+  terminal.err(
+    `Enter or confirm the code ${clean(userCode)} there. If the provider refuses that, use --paste.`,
+  );
+  for (let intervalMs = Math.max(1, intervalSeconds) * 1000; ; ) {
+    await terminal.sleep(Math.min(intervalMs, INTERVAL_MAX_MS));
+    const finished = await client.finishLogin({ handle }).catch((error: unknown) => {
+      if (!(error instanceof Refusal) || error.code !== "too_many_requests") throw error;
+      return { is: "slow_down" } as const;
+    });
+    if (finished.is === "done") return finished;
+    if (finished.is === "slow_down") intervalMs += SLOW_DOWN_MS;
+  }
+}

@@ -1,0 +1,343 @@
+// The CLI against a real config server over TLS on loopback.
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
+import { parseJoinToken } from "../../agent/api/session/join-token.ts";
+import type { JoinResponse } from "../../agent/api/session/session.ts";
+import { SILENT_LOG } from "../../agent/base/log.ts";
+import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
+import { createCsr } from "../../agent/pki/x509.ts";
+import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/enforced-fields.ts";
+import { type Registry, startRegistry } from "../../registry/registry.ts";
+import { meshctl as runMeshctl } from "../../test/support/base/cli-terminal.ts";
+import { ask, TestAgent } from "../../test/support/server/config-server-client.ts";
+
+const directory = mkdtempSync(join(tmpdir(), "ironmesh-cli-"));
+const examples = new URL("../../docs/examples/", import.meta.url).pathname;
+const env = { IRONMESH_CONFIG: join(directory, "contexts.json") };
+const meshctl = (...words: string[]) => runMeshctl(words, { env });
+let server: Registry;
+
+const start = (name: string): Promise<Registry> =>
+  startRegistry(
+    {
+      stateDir: join(directory, name),
+      listen: { address: "127.0.0.1", port: 0 },
+      advertise: ["127.0.0.1"],
+      trustDomain: "mesh.test",
+    },
+    { clock: systemClock(), timers: systemTimers(), log: SILENT_LOG },
+  );
+
+beforeAll(async () => {
+  server = await start("server");
+  const { url, caSha256, operatorTokenFile } = server;
+  const words = [
+    "login",
+    url,
+    "--ca-sha256",
+    caSha256,
+    "--token-file",
+    operatorTokenFile,
+    "--context",
+    "test",
+  ];
+  const ran = await meshctl(...words);
+  expect(ran).toMatchObject({
+    exitCode: 0,
+    out: expect.stringContaining("as admin; context test"),
+  });
+});
+afterAll(async () => {
+  await server.close();
+  rmSync(directory, { recursive: true });
+});
+
+test("login keeps the context 0600, and refuses a wrong CA hash before it sends the token", async () => {
+  expect(statSync(env.IRONMESH_CONFIG).mode & 0o777).toBe(0o600);
+  const before = readFileSync(env.IRONMESH_CONFIG, "utf8");
+  expect(before).toContain("BEGIN CERTIFICATE");
+  const hash = "00".repeat(32);
+  const ran = await meshctl(
+    "login",
+    server.url,
+    "--ca-sha256",
+    hash,
+    "--token-file",
+    server.operatorTokenFile,
+  );
+  expect(ran).toMatchObject({
+    exitCode: 1,
+    err: expect.stringContaining(`no certificate with SHA-256 ${hash}`),
+  });
+  expect(readFileSync(env.IRONMESH_CONFIG, "utf8")).toBe(before);
+});
+
+test("login with a wrong operator token is refused and keeps nothing", async () => {
+  const file = join(directory, "wrong-token");
+  writeFileSync(file, "not-the-operators-token", { mode: 0o600 });
+  const words = [
+    "login",
+    server.url,
+    "--ca-sha256",
+    server.caSha256,
+    "--token-file",
+    file,
+    "--context",
+    "wrong",
+  ];
+  const ran = await meshctl(...words);
+  expect(ran).toMatchObject({ exitCode: 1, err: expect.stringContaining("operator's token") });
+  expect(readFileSync(env.IRONMESH_CONFIG, "utf8")).not.toContain("wrong");
+});
+
+test("a server of another CA at the context's address is refused before a byte is sent", async () => {
+  const other = await start("other");
+  const contexts = JSON.parse(readFileSync(env.IRONMESH_CONFIG, "utf8"));
+  const file = join(directory, "hijacked.json");
+  contexts.contexts.test.server = other.url;
+  writeFileSync(file, JSON.stringify(contexts), { mode: 0o600 });
+  const ran = await runMeshctl(["status"], { env: { IRONMESH_CONFIG: file } });
+  await other.close();
+  expect(ran).toMatchObject({
+    exitCode: 1,
+    err: expect.stringContaining("is not the config server this context trusts"),
+  });
+});
+
+test("resources are applied, shown, compared and deleted", async () => {
+  const canary = join(examples, "canary.yaml");
+  expect((await meshctl("diff", "-f", canary)).exitCode).toBe(1);
+  const dry = await meshctl("apply", "-f", canary, "--dry-run");
+  expect(dry).toMatchObject({ exitCode: 0, out: expect.stringContaining("created (dry run)") });
+  expect((await meshctl("get", "all")).out).toBe("no resources");
+
+  const applied = await meshctl("apply", "-f", canary, "--wait", "5s");
+  expect(applied.exitCode).toBe(0);
+  expect(applied.out).toMatch(/DestinationRule +default +reviews +created/);
+  expect(applied.err).toMatch(/0 connected agents run version \d+ after \d+ ms/);
+  expect((await meshctl("apply", "-f", canary)).out).toMatch(/VirtualService .* unchanged/);
+  expect(await meshctl("diff", "-f", canary)).toEqual({ exitCode: 0, out: "", err: "" });
+
+  const changed = readFileSync(canary, "utf8").replace("weight: 90", "weight: 50");
+  const diff = await runMeshctl(["diff", "-f", "-"], { env, stdin: changed });
+  expect(diff.exitCode).toBe(1);
+  expect(diff.out).toContain("-           weight: 90\n+           weight: 50");
+
+  const shown = await meshctl("get", "vs");
+  expect(shown.out).toMatch(/VirtualService +default +reviews +reviews: 1 rule/);
+  const yaml = (await meshctl("get", "all", "-o", "yaml")).out;
+  const again = await runMeshctl(["apply", "-f", "-"], { env, stdin: yaml });
+  expect(again.out).not.toMatch(/created|configured/);
+  const json = (await meshctl("get", "all", "-o", "json")).out;
+  const third = await runMeshctl(["diff", "-f", "-"], { env, stdin: json });
+  expect(third).toEqual({ exitCode: 0, out: "", err: "" });
+
+  expect((await meshctl("delete", "vs", "reviews")).out).toBe(
+    "VirtualService default/reviews deleted",
+  );
+  const twice = await meshctl("delete", "vs", "reviews");
+  expect(twice).toMatchObject({ exitCode: 1, err: expect.stringContaining("no such resource") });
+  const ignored = await meshctl("delete", "-f", canary, "--ignore-not-found");
+  expect(ignored).toMatchObject({ exitCode: 0, out: expect.stringContaining("was not there") });
+  expect(await meshctl("get", "vs", "reviews")).toMatchObject({ exitCode: 1 });
+});
+
+test("what the server alone can see is told too", async () => {
+  const ran = await runMeshctl(["apply", "-f", "-"], {
+    env,
+    stdin: readFileSync(join(examples, "workloads.yaml"), "utf8"),
+  });
+  expect(ran.exitCode).toBe(0);
+  expect(ran.err).toMatch(
+    /stdin:\d+: warning: Workload default\/productpage: .* names host host-1, which has not joined/,
+  );
+  const clash = await runMeshctl(["apply", "-f", "-"], {
+    env,
+    stdin: `apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: {name: zz-other}
+spec:
+  hosts: [host-1]
+  serviceAccount: other
+  process: {user: other}
+  services: [{name: productpage, ports: [{port: 9080, protocol: TCP}]}]
+`,
+  });
+  expect(clash).toMatchObject({
+    exitCode: 1,
+    err: expect.stringMatching(/stdin:4: error: .*write the same protocol in both/),
+  });
+  const valid = await meshctl("validate", "-f", examples, "--server");
+  expect(valid.err).not.toContain("bug:");
+});
+
+test("a token is made for a host, and only the token is on standard output", async () => {
+  const words = [
+    "token",
+    "create",
+    "--host",
+    "db-1",
+    "--service-account",
+    "ratings",
+    "--ttl",
+    "10m",
+  ];
+  const { exitCode, out, err } = await meshctl(...words);
+  expect(exitCode).toBe(0);
+  const token = parseJoinToken(out);
+  expect(token).toMatchObject({
+    ok: true,
+    value: { host: "db-1", serviceAccounts: ["default/ratings"], caSha256: server.caSha256 },
+  });
+  expect(err).toContain("meshctl join -");
+});
+
+test("status tells an empty mesh what to do, and programs in JSON", async () => {
+  expect((await meshctl("status")).out).toContain("meshctl token create");
+  expect(JSON.parse((await meshctl("status", "-o", "json")).out)).toMatchObject({ hosts: [] });
+});
+
+test("a server that is away is told with its address", async () => {
+  const contexts = JSON.parse(readFileSync(env.IRONMESH_CONFIG, "utf8"));
+  contexts.contexts.test.server = "https://127.0.0.1:1";
+  const file = join(directory, "away.json");
+  writeFileSync(file, JSON.stringify(contexts), { mode: 0o600 });
+  const ran = await runMeshctl(["get", "all"], { env: { IRONMESH_CONFIG: file } });
+  expect(ran).toMatchObject({
+    exitCode: 1,
+    err: expect.stringContaining("cannot reach the config server at 127.0.0.1:1"),
+  });
+});
+
+/** An agent of that host, as far as the server can tell, that runs the newest version. */
+async function joinedAgent(host: string, hello: object = {}): Promise<TestAgent> {
+  const made = await meshctl("token", "create", "--host", host, "--service-account", "reviews");
+  const token = parseJoinToken(made.out);
+  if (!token.ok) throw new Error(token.error);
+  const { csrPem, keyPem } = await createCsr(hostIdentity("mesh.test", host));
+  const request = { secret: token.value.secret, host, csr: csrPem };
+  const joined = await ask<JoinResponse>(server, "POST", "/v1/join", request);
+  const agent = new TestAgent(server, { cert: joined.body.certificates.join(""), key: keyPem });
+  await agent.opened();
+  agent.hello(host, hello);
+  const { manifest } = await agent.manifest();
+  agent.say({ type: "ack", epoch: manifest.epoch, version: manifest.version });
+  return agent;
+}
+
+test("apply names the host and the field that its agent cannot enforce; --force stores it, and status shows where it is closed", async () => {
+  const lacking = "PeerAuthentication.mtls.mode=STRICT";
+  const runs = ENFORCED_BY_ALL.filter((word) => word !== lacking);
+  const agent = await joinedAgent("vm-old", { runs });
+  const everywhere = join(directory, "strict.yaml");
+  const strict = readFileSync(join(examples, "strict-mtls.yaml"), "utf8");
+  writeFileSync(
+    everywhere,
+    strict.replace("name: default", "name: all\n  namespace: istio-system"),
+  );
+  const stopped = await meshctl("apply", "-f", everywhere);
+  expect([stopped.exitCode, stopped.err]).toEqual([
+    1,
+    expect.stringMatching(
+      /spec\.mtls\.mode cannot be enforced by the agents of vm-old[\s\S]*--force/,
+    ),
+  ]);
+  const forced = await meshctl("apply", "-f", everywhere, "--force");
+  expect([forced.exitCode, forced.err]).toEqual([0, expect.stringContaining("until they are")]);
+  expect((await meshctl("status")).out).toMatch(
+    /vm-old .*CLOSED: PeerAuthentication istio-system\/all \(spec\.mtls\.mode\)/,
+  );
+  agent.socket.close();
+  expect((await meshctl("expel", "vm-old")).exitCode).toBe(0);
+  expect((await meshctl("delete", "-f", everywhere)).exitCode).toBe(0);
+});
+
+test("apply --wait returns when the connected agents run it, and fails when one refuses", async () => {
+  const agent = await joinedAgent("vm-1");
+
+  // In the root namespace, so that it concerns this host.
+  const strict = join(directory, "everywhere.yaml");
+  const example = readFileSync(join(examples, "strict-mtls.yaml"), "utf8");
+  writeFileSync(strict, example.replace("name: default", "name: all\n  namespace: istio-system"));
+  const applying = meshctl("apply", "-f", strict, "--wait", "10s");
+  const { manifest } = await agent.manifest();
+  agent.say({ type: "ack", epoch: manifest.epoch, version: manifest.version });
+  const applied = await applying;
+  expect(applied).toMatchObject({
+    exitCode: 0,
+    err: expect.stringMatching(/1 connected agent runs version \d+ after \d+ ms/),
+  });
+  expect((await meshctl("status")).out).toMatch(/vm-1 .* yes +0\.1\.0 +\d+ +24h left/);
+
+  const text = readFileSync(strict, "utf8").replace("STRICT", "PERMISSIVE");
+  const refused = runMeshctl(["apply", "-f", "-", "--wait", "10s"], { env, stdin: text });
+  const next = (await agent.manifest()).manifest;
+  agent.say({ type: "nack", epoch: next.epoch, version: next.version, reasons: ["no such thing"] });
+  expect(await refused).toMatchObject({
+    exitCode: 1,
+    err: expect.stringContaining("vm-1: no such thing"),
+  });
+  expect(await meshctl("status")).toMatchObject({
+    exitCode: 1,
+    out: expect.stringContaining("REFUSED"),
+  });
+
+  const late = await runMeshctl(["apply", "-f", "-", "--wait", "50ms"], {
+    env,
+    stdin: text.replace("PERMISSIVE", "DISABLE"),
+  });
+  expect(late).toMatchObject({ exitCode: 1, err: expect.stringContaining("not on version") });
+  agent.socket.close();
+});
+
+test("operators are made, log in by standard input, are warned before their token ends, and are revoked without a token by root", async () => {
+  const ann = { IRONMESH_CONFIG: join(directory, "ann.json") };
+  const made = await meshctl("operator", "create", "ann", "--ttl", "10d");
+  expect(made.out).toMatch(/^[A-Za-z0-9_-]{43}$/);
+  expect(made.err).toContain("ann's token, valid until");
+  const login = ["login", server.url, "--ca-sha256", server.caSha256];
+  const loggedIn = await runMeshctl(login, { env: ann, stdin: `${made.out}\n` });
+  expect(loggedIn.out).toContain("as ann;");
+  const asAnn = await runMeshctl(["get", "virtualservices"], { env: ann });
+  expect(asAnn.err).toMatch(/^warning: the token of operator ann ends on .*operator extend ann/);
+  expect((await runMeshctl(["operator", "extend", "ann"], { env: ann })).exitCode).toBe(0);
+  expect((await runMeshctl(["get", "virtualservices"], { env: ann })).err).not.toContain("ends on");
+
+  const local = ["--state-dir", join(directory, "server")];
+  expect((await meshctl("operator", "list", ...local)).out).toMatch(/^ann +admin +admin /m);
+  expect((await meshctl("operator", "revoke", "ann", ...local)).out).toContain(
+    "no operator any more",
+  );
+  const refused = await runMeshctl(["status"], { env: ann });
+  expect(refused.exitCode).toBe(1);
+  expect(refused.err).toContain("it was revoked");
+  expect(refused.err).toContain("meshctl operator create NAME");
+  expect((await meshctl("audit")).out).toMatch(/ server\/root +revoke operator ann$/m);
+});
+
+test("whoever revokes the last operator is told how to make one", async () => {
+  const local = ["--state-dir", join(directory, "server")];
+  const last = await meshctl("operator", "revoke", "admin");
+  expect(last.err).toContain("meshctl operator create NAME --state-dir");
+  expect((await meshctl("status")).exitCode).toBe(1);
+  const made = await meshctl("operator", "create", "admin", ...local);
+  const login = ["login", server.url, "--ca-sha256", server.caSha256, "--context", "test"];
+  expect((await runMeshctl(login, { env, stdin: made.out })).exitCode).toBe(0);
+  const gone = await meshctl("operator", "list", "--state-dir", join(directory, "nowhere"));
+  expect(gone).toMatchObject({ exitCode: 1, err: expect.stringContaining("start it") });
+});
+
+test("join tokens are listed, and revoked by their id alone", async () => {
+  const { out: token } = await meshctl("token", "create", "--host", "vm-9");
+  const listed = await meshctl("token", "list");
+  expect(listed.out).not.toContain(token);
+  const [, id = ""] = /^([0-9a-f]{12}) +vm-9 /m.exec(listed.out) ?? [];
+  expect((await meshctl("token", "revoke", id)).exitCode).toBe(0);
+  expect((await meshctl("token", "list")).out).not.toContain("vm-9");
+  const mistaken = await meshctl("token", "revoke", token);
+  expect(mistaken.exitCode).toBe(2);
+  expect(mistaken.err).not.toContain(token);
+});

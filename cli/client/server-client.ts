@@ -1,0 +1,422 @@
+// The config server's operator API as functions; see agent/api/operator/operator-api.ts. Every failure names what to do next.
+
+import type {
+  RolloutRequest,
+  RolloutStatus,
+  RolloutsResponse,
+} from "../../agent/api/ironmesh/rollout-status.ts";
+import type { AuditFilter, AuditPage } from "../../agent/api/operator/audit.ts";
+import type {
+  Binding,
+  EndSessionsResponse,
+  FinishRequest,
+  FinishResponse,
+  ProviderRequest,
+  ProviderView,
+  SessionsResponse,
+  StartRequest,
+  StartResponse,
+} from "../../agent/api/operator/oidc.ts";
+import {
+  type ApplyRequest,
+  type ApplyResponse,
+  type AuditResponse,
+  type DeleteResponse,
+  type ExpelResponse,
+  type ExtendRequest,
+  type ExtendResponse,
+  type GrantRequest,
+  type GrantResponse,
+  type GrantsResponse,
+  type HostSettingsRequest,
+  type HostSettingsResponse,
+  type HostsResponse,
+  isOperatorName,
+  type ListResponse,
+  type LoginResponse,
+  type MeshStatus,
+  type OperatorRequest,
+  type OperatorResponse,
+  type OperatorsResponse,
+  type PruneResponse,
+  type RevokeResponse,
+  type RevokeTokenResponse,
+  type RolesResponse,
+  type TokenRequest,
+  type TokenResponse,
+  type TokensResponse,
+  type ValidateResponse,
+} from "../../agent/api/operator/operator-api.ts";
+import type { ProposalView } from "../../agent/api/operator/proposal.ts";
+import type { Role } from "../../agent/api/operator/roles.ts";
+import { problemText } from "../../agent/api/problem-text.ts";
+import type { StepRequest, StepsResponse, StepView } from "../../agent/api/session/adoption.ts";
+import type {
+  CredentialRequest,
+  CredentialResponse,
+  CredentialsResponse,
+  OrderRequest,
+} from "../../agent/api/session/credentials.ts";
+import type { DecisionAnswer } from "../../agent/api/session/decisions.ts";
+import type { GraphView } from "../../agent/api/session/edges.ts";
+import type { ExplainAnswer, ExplainQuestion } from "../../agent/api/session/explain.ts";
+import type { MembersAnswer } from "../../agent/api/session/gossip.ts";
+import type { ApiError, ResourceDocument } from "../../agent/api/session/session.ts";
+import type {
+  HostTraffic,
+  HostTrafficRequest,
+  UpgradesRequest,
+  UpgradesResponse,
+} from "../../agent/api/session/upgrades.ts";
+import type { WatchedCalls, WatchRequest, WatchResponse } from "../../agent/api/session/watches.ts";
+import type { Problem } from "../../agent/base/result.ts";
+import { CommandFailure } from "../base/failure.ts";
+import type { Context } from "./contexts.ts";
+import { type Answer, exchange } from "./exchange.ts";
+import { dialServer, parseServerUrl } from "./server-connection.ts";
+
+const ANSWER_TIMEOUT_MS = 60_000;
+
+/** The server understood and refused. */
+export class Refusal extends CommandFailure {
+  readonly code: string;
+  readonly #error: ApiError["error"];
+
+  constructor(error: ApiError["error"]) {
+    const { code, message, next, problems = [] } = error;
+    const lines = [message, ...problems.map((p) => `  ${problemText(p)}`)];
+    super(lines.join("\n"), next ?? nextFor(code));
+    this.code = code;
+    this.#error = error;
+  }
+
+  /** The same, its problems with the file and line they stand in. */
+  located(locate: (problem: Problem) => Problem): Refusal {
+    const { problems = [] } = this.#error;
+    return new Refusal({ ...this.#error, problems: problems.map(locate) });
+  }
+}
+
+const nextFor = (code: string): string | undefined =>
+  code === "unauthorized" ? "run `meshctl login` again with a valid operator token" : undefined;
+
+export interface ResourceFilter {
+  readonly kind?: string;
+  readonly namespace?: string;
+  readonly name?: string;
+}
+
+export class ServerClient {
+  readonly #url: URL;
+  readonly #context: Pick<Context, "caPem" | "token">;
+  readonly #timeoutMs: number | undefined;
+  #warn: ((text: string) => void) | undefined;
+
+  /** `warn` is told once if the operator's token ends soon. `timeoutMs`: for the handshake, and again for the answer. */
+  constructor(context: Context, warn?: (text: string) => void, timeoutMs?: number) {
+    this.#timeoutMs = timeoutMs;
+    this.#url = parseServerUrl(context.server);
+    this.#context = context;
+    this.#warn = warn;
+  }
+
+  get server(): string {
+    return this.#url.host;
+  }
+
+  login(): Promise<LoginResponse> {
+    return this.#call("POST", "/v1/login", {});
+  }
+
+  apply(documents: readonly ResourceDocument[], how: ApplyHow = {}): Promise<ApplyResponse> {
+    const body: ApplyRequest = { documents };
+    return this.#call("POST", `/v1/apply${applyQuery(how)}`, body);
+  }
+
+  undo(id: string, how: ApplyHow): Promise<ApplyResponse> {
+    return this.#call("POST", `/v1/changes/${encodeURIComponent(id)}/undo${applyQuery(how)}`, {});
+  }
+
+  validate(documents: readonly ResourceDocument[]): Promise<ValidateResponse> {
+    const body: ApplyRequest = { documents };
+    return this.#call("POST", "/v1/validate", body);
+  }
+
+  list(filter: ResourceFilter): Promise<ListResponse> {
+    const query = new URLSearchParams({ ...filter }).toString();
+    return this.#call("GET", `/v1/resources${query && `?${query}`}`);
+  }
+
+  delete(
+    { apiVersion, kind, metadata }: Omit<ResourceDocument, "spec">,
+    isForced = false,
+  ): Promise<DeleteResponse> {
+    const parts = [apiVersion, kind, metadata.namespace, metadata.name].map(encodeURIComponent);
+    return this.#call("DELETE", `/v1/resources/${parts.join("/")}${isForced ? "?force=1" : ""}`);
+  }
+
+  createToken(request: TokenRequest): Promise<TokenResponse> {
+    return this.#call("POST", "/v1/tokens", request);
+  }
+
+  joinTokens(): Promise<TokensResponse> {
+    return this.#call("GET", "/v1/tokens");
+  }
+
+  revokeJoinToken(id: string, expels = false): Promise<RevokeTokenResponse> {
+    return this.#call("DELETE", `/v1/tokens/${encodeURIComponent(id)}${expels ? "?expel=1" : ""}`);
+  }
+
+  hosts(): Promise<HostsResponse> {
+    return this.#call("GET", "/v1/hosts");
+  }
+
+  configureHost(host: string, request: HostSettingsRequest): Promise<HostSettingsResponse> {
+    return this.#call("POST", `/v1/hosts/${encodeURIComponent(host)}/settings`, request);
+  }
+
+  pruneHosts(): Promise<PruneResponse> {
+    return this.#call("DELETE", "/v1/overdue-hosts");
+  }
+
+  grants(): Promise<GrantsResponse> {
+    return this.#call("GET", "/v1/grants");
+  }
+
+  changeGrant(host: string, request: GrantRequest): Promise<GrantResponse> {
+    return this.#call("POST", `/v1/hosts/${encodeURIComponent(host)}/grants`, request);
+  }
+
+  credentials(): Promise<CredentialsResponse> {
+    return this.#call("GET", "/v1/credentials");
+  }
+
+  putCredential(name: string, request: CredentialRequest): Promise<CredentialResponse> {
+    return this.#call("PUT", `/v1/credentials/${encodeURIComponent(name)}`, request);
+  }
+
+  orderCredential(name: string, request: OrderRequest): Promise<CredentialResponse> {
+    return this.#call("POST", `/v1/credentials/${encodeURIComponent(name)}/order`, request);
+  }
+
+  deleteCredential(name: string): Promise<unknown> {
+    return this.#call("DELETE", `/v1/credentials/${encodeURIComponent(name)}`);
+  }
+
+  operators(): Promise<OperatorsResponse> {
+    return this.#call("GET", "/v1/operators");
+  }
+
+  createOperator(request: OperatorRequest): Promise<OperatorResponse> {
+    return this.#call("POST", "/v1/operators", request);
+  }
+
+  extendOperator(name: string, ttlSeconds: number): Promise<ExtendResponse> {
+    const body: ExtendRequest = { ttlSeconds };
+    return this.#call("POST", `/v1/operators/${encodeURIComponent(name)}/extend`, body);
+  }
+
+  setRoles(name: string, roles: readonly Role[]): Promise<RolesResponse> {
+    return this.#call("PUT", `/v1/operators/${encodeURIComponent(name)}/roles`, { roles });
+  }
+
+  revokeOperator(name: string): Promise<RevokeResponse> {
+    return this.#call("DELETE", `/v1/operators/${encodeURIComponent(name)}`);
+  }
+
+  audit(limit: number, filter: AuditFilter = {}): Promise<AuditResponse> {
+    const given = Object.entries({ limit, ...filter }).filter(([, value]) => value !== undefined);
+    const query = new URLSearchParams(
+      given.map(([name, value]): [string, string] => [name, `${value}`]),
+    );
+    return this.#call("GET", `/v1/audit?${query}`);
+  }
+
+  auditPage(cursor: string | undefined): Promise<AuditPage> {
+    return this.#call("GET", `/v1/audit/export${cursor === undefined ? "" : `?after=${cursor}`}`);
+  }
+
+  startLogin(request: StartRequest): Promise<StartResponse> {
+    return this.#call("POST", "/v1/oidc/start", request);
+  }
+
+  finishLogin(request: FinishRequest): Promise<FinishResponse> {
+    return this.#call("POST", "/v1/oidc/finish", request);
+  }
+
+  logout(): Promise<{ readonly hasEnded: boolean }> {
+    return this.#call("POST", "/v1/logout", {});
+  }
+
+  provider(): Promise<ProviderView> {
+    return this.#call("GET", "/v1/oidc");
+  }
+
+  setProvider(request: ProviderRequest): Promise<ProviderView> {
+    return this.#call("PUT", "/v1/oidc", request);
+  }
+
+  removeProvider(): Promise<unknown> {
+    return this.#call("DELETE", "/v1/oidc");
+  }
+
+  bind(binding: Binding): Promise<Binding> {
+    return this.#call("PUT", "/v1/oidc/bindings", binding);
+  }
+
+  sessions(): Promise<SessionsResponse> {
+    return this.#call("GET", "/v1/oidc/sessions");
+  }
+
+  endSessions(operator: string): Promise<EndSessionsResponse> {
+    return this.#call("DELETE", `/v1/oidc/sessions/${encodeURIComponent(operator)}`);
+  }
+
+  expel(host: string): Promise<ExpelResponse> {
+    return this.#call("DELETE", `/v1/hosts/${encodeURIComponent(host)}`);
+  }
+
+  status(): Promise<MeshStatus> {
+    return this.#call("GET", "/v1/status");
+  }
+
+  graph(windowSeconds: number, by: "service" | "workload"): Promise<GraphView> {
+    return this.#call("GET", `/v1/graph?window=${windowSeconds}&by=${by}`);
+  }
+
+  rollouts(): Promise<RolloutsResponse> {
+    return this.#call("GET", "/v1/rollouts");
+  }
+
+  steerRollout(namespace: string, name: string, request: RolloutRequest): Promise<RolloutStatus> {
+    const path = [namespace, name].map(encodeURIComponent).join("/");
+    return this.#call("POST", `/v1/rollouts/${path}`, request);
+  }
+
+  proposal(): Promise<ProposalView> {
+    return this.#call("GET", "/v1/adoption/proposal");
+  }
+
+  steps(): Promise<StepsResponse> {
+    return this.#call("GET", "/v1/adoption/steps");
+  }
+
+  startStep(request: StepRequest): Promise<StepView> {
+    return this.#call("POST", "/v1/adoption/steps", request);
+  }
+
+  decideStep(id: string, action: "confirm" | "undo"): Promise<StepView> {
+    return this.#call("POST", `/v1/adoption/steps/${encodeURIComponent(id)}`, { action });
+  }
+
+  upgrades(): Promise<UpgradesResponse> {
+    return this.#call("GET", "/v1/upgrades");
+  }
+
+  orderUpgrades(request: UpgradesRequest): Promise<UpgradesResponse> {
+    return this.#call("POST", "/v1/upgrades", request);
+  }
+
+  hostTraffic(request: HostTrafficRequest): Promise<HostTraffic> {
+    return this.#call("POST", "/v1/upgrades/traffic", request);
+  }
+
+  startWatch(request: WatchRequest): Promise<WatchResponse> {
+    return this.#call("POST", "/v1/watches", request);
+  }
+
+  watchedCalls(ticket: string): Promise<WatchedCalls> {
+    return this.#call("POST", "/v1/watches/calls", { ticket });
+  }
+
+  decision(id: string): Promise<DecisionAnswer> {
+    return this.#call("GET", `/v1/decisions/${encodeURIComponent(id)}`);
+  }
+
+  explain(question: ExplainQuestion): Promise<ExplainAnswer> {
+    return this.#call("POST", "/v1/explain", question);
+  }
+
+  /** Where a browser finds the server's page; fails, in words, if there is none at that address. */
+  async dashboard(): Promise<string> {
+    const { status, body } = await this.#exchange("GET", "/dashboard/");
+    if (status === 200 && body.includes("/dashboard/page.js")) return `https://${this.#url.host}/`;
+    throw new CommandFailure(
+      `the config server at ${this.#url.host} has no dashboard (it answered ${status})`,
+      "is it of this version? compare `meshctl version` on both",
+    );
+  }
+
+  members(): Promise<MembersAnswer> {
+    return this.#call("GET", "/v1/members");
+  }
+
+  async #call<T>(method: string, path: string, body?: unknown): Promise<T> {
+    const answer = await this.#exchange(method, path, body);
+    if (answer.operatorExpires !== undefined) this.#warnOf(answer.operatorExpires);
+    return readAnswer<T>(answer, `${method} ${path}`);
+  }
+
+  #warnOf(expires: string): void {
+    const [name = "", time = ""] = expires.split(" ");
+    if (isOperatorName(name) && Number.isFinite(Date.parse(time)))
+      this.#warn?.(
+        `warning: the token of operator ${name} ends on ${time.slice(0, 16).replace("T", " ")} UTC: \`meshctl operator extend ${name}\` keeps it`,
+      );
+    this.#warn = undefined;
+  }
+
+  async #exchange(method: string, path: string, body?: unknown): Promise<Answer> {
+    const socket = await dialServer(this.#url, this.#context.caPem, { timeoutMs: this.#timeoutMs });
+    const request = {
+      method,
+      path,
+      host: this.#url.host,
+      headers: { authorization: `Bearer ${this.#context.token}` },
+      ...(body === undefined ? {} : { body: JSON.stringify(body) }),
+    };
+    return exchange(socket, request, this.#timeoutMs ?? ANSWER_TIMEOUT_MS).catch(
+      (error: unknown) => {
+        const why = error instanceof Error ? error.message : String(error);
+        throw new CommandFailure(
+          `${method} ${path} at ${this.#url.host}: ${why}`,
+          "ask again; if it was a write, `meshctl get` or `meshctl diff` tells whether it took place",
+        );
+      },
+    );
+  }
+}
+
+interface ApplyHow {
+  readonly isDryRun?: boolean | undefined;
+  readonly isForced?: boolean | undefined;
+}
+
+function applyQuery({ isDryRun, isForced }: ApplyHow): string {
+  const query = [...(isDryRun ? ["dryRun=1"] : []), ...(isForced ? ["force=1"] : [])].join("&");
+  return query && `?${query}`;
+}
+
+function readAnswer<T>({ status, body }: Answer, what: string): T {
+  let value: unknown;
+  try {
+    value = JSON.parse(body);
+  } catch {
+    throw new CommandFailure(
+      `${what}: the server answered ${status} without JSON`,
+      "is there a config server of this version at that address? compare `meshctl version`",
+    );
+  }
+  if (status >= 200 && status < 300) return value as T; // Both ends are one executable; agent/api says the shape.
+  if (isApiError(value)) throw new Refusal(value.error);
+  throw new CommandFailure(`${what}: the server answered ${status}`);
+}
+
+const isApiError = (value: unknown): value is ApiError =>
+  typeof value === "object" &&
+  value !== null &&
+  "error" in value &&
+  typeof value.error === "object" &&
+  value.error !== null &&
+  "code" in value.error &&
+  "message" in value.error;

@@ -1,0 +1,177 @@
+// Polls all config servers for the calls of one watch (agent/api/session/watches.ts), and reports which hosts the output does not cover.
+import { randomUUID } from "node:crypto";
+import type {
+  HostCalls,
+  WatchedCalls,
+  WatchRequest,
+  WatchResponse,
+} from "../../agent/api/session/watches.ts";
+import type { AccessRecord } from "../../agent/base/format/logged-call.ts";
+import { CommandFailure } from "../base/failure.ts";
+import type { Context } from "./contexts.ts";
+import { Refusal, ServerClient } from "./server-client.ts";
+
+/** Below the agents' lease, so that a silent server does not end the watch at the others' agents. */
+const TIMEOUT_MS = 5_000;
+/** The command fails when no server has answered for this long. */
+const SILENCE_MS_MAX = 60_000;
+const HOSTS_NAMED_MAX = 10;
+
+interface Server {
+  /** Tried in turn. */
+  readonly urls: readonly string[];
+  failures: number;
+  /** Undefined: its last poll succeeded, or it had none yet. */
+  failure: string | undefined;
+  isAsked: boolean;
+}
+
+export interface Round {
+  /** Each has a field `host`. */
+  readonly calls: readonly AccessRecord[];
+  /** Changes since the last round, for standard error. */
+  readonly notes: readonly string[];
+  /** Every host answered. */
+  readonly isWhole: boolean;
+}
+
+export class WatchRounds {
+  readonly #context: Context;
+  readonly #request: WatchRequest;
+  readonly #nowMs: () => number;
+  readonly #servers = new Map<string, Server>();
+  #ticket = "";
+  #answers: WatchedCalls[] = [];
+  #refusal: Refusal | undefined;
+  #answeredMs: number;
+  /** Hosts that have answered once. */
+  readonly #seen = new Set<string>();
+  #noted: readonly string[] = [];
+
+  constructor(context: Context, request: Omit<WatchRequest, "nonce">, nowMs: () => number) {
+    this.#context = context;
+    this.#request = { ...request, nonce: randomUUID() };
+    this.#nowMs = nowMs;
+    this.#answeredMs = nowMs();
+  }
+
+  async start(client = new ServerClient(this.#context)): Promise<WatchResponse> {
+    const started = await client.startWatch(this.#request);
+    this.#ticket = started.ticket;
+    this.#learn([[this.#context.server], ...started.servers]);
+    return started;
+  }
+
+  #learn(servers: WatchResponse["servers"]): void {
+    const known = new Set([...this.#servers.values()].flatMap(({ urls }) => urls));
+    for (const urls of servers.filter((one) => !one.some((url) => known.has(url))))
+      this.#servers.set(urls.join(), { urls, failures: 0, failure: undefined, isAsked: false });
+  }
+
+  /** Waits only for servers that answered last time. A failed server is tried meanwhile, and its answer counts in a later round. */
+  async next(): Promise<Round> {
+    const idle = [...this.#servers.values()].filter(({ isAsked }) => !isAsked);
+    const asked = idle.map((server) => ({ isAwaited: !server.failure, done: this.#poll(server) }));
+    await Promise.all(asked.filter((one) => one.isAwaited).map((one) => one.done));
+    if (this.#refusal !== undefined) throw this.#refusal;
+    const hosts = this.#answers.splice(0).flatMap((answer) => answer.hosts);
+    if (this.#nowMs() - this.#answeredMs > SILENCE_MS_MAX)
+      throw new CommandFailure(
+        "no config server has answered for a minute",
+        this.#failures().join("\n"),
+      );
+    const answered = hosts.filter((one) => "calls" in one);
+    const events = answered.flatMap((one) => this.#eventsOf(one));
+    for (const { host } of answered) this.#seen.add(host);
+    const { states, isWhole } = this.#coverage(hosts);
+    const notes = [...states.filter((state) => !this.#noted.includes(state)), ...events];
+    this.#noted = states;
+    const calls = answered.flatMap(({ host, calls }) =>
+      calls.map((call): AccessRecord => ({ ...call, host })),
+    );
+    const timeOf = (call: AccessRecord): string => `${call["start_time"]}`;
+    return { calls: calls.sort((a, b) => timeOf(a).localeCompare(timeOf(b))), notes, isWhole };
+  }
+
+  /** Never rejects. */
+  async #poll(server: Server): Promise<void> {
+    const url = server.urls[server.failures % server.urls.length] ?? "";
+    server.isAsked = true;
+    try {
+      const client = new ServerClient({ ...this.#context, server: url }, undefined, TIMEOUT_MS);
+      const answer = await client.watchedCalls(this.#ticket).catch(async (cause: unknown) => {
+        if (!(cause instanceof Refusal) || cause.code !== "watch_expired") throw cause;
+        return client.watchedCalls((await this.start(client)).ticket);
+      });
+      this.#answers.push(answer);
+      this.#answeredMs = this.#nowMs();
+      this.#learn(answer.servers);
+      server.failure = undefined;
+    } catch (cause) {
+      // Another server may lag behind a new token or service, so its first refusals are not final.
+      const isFinal = url === this.#context.server || server.failures > 2;
+      if (isFinal && cause instanceof Refusal && FINAL.includes(cause.code)) this.#refusal = cause;
+      server.failure = cause instanceof Error ? cause.message : String(cause);
+      server.failures++;
+    }
+    server.isAsked = false;
+  }
+
+  #failures(): string[] {
+    return [...this.#servers.values()].flatMap(({ urls, failure }) =>
+      failure === undefined ? [] : `the config server ${urls[0]} does not answer: ${failure}`,
+    );
+  }
+
+  #eventsOf({ host, isNew, skipped }: Extract<HostCalls, { calls: unknown }>): string[] {
+    const hasGap = isNew && this.#seen.has(host);
+    return [
+      ...(hasGap
+        ? [`${host}: calls are missing, because its agent restarted or was out of reach`]
+        : []),
+      ...(skipped > 0
+        ? [`${host}: skipped ${skipped} calls; narrow the filters, or raise --rate`]
+        : []),
+    ];
+  }
+
+  #coverage(hosts: readonly HostCalls[]): { states: string[]; isWhole: boolean } {
+    const byHost = Map.groupBy(hosts, ({ host }) => host);
+    const reports = [...byHost].map(([host, answers]) => ({
+      host,
+      ...reportOf(answers, this.#request),
+    }));
+    const covered = reports.filter(({ isCovered }) => isCovered).length;
+    const problems = [...Map.groupBy(reports, ({ problem }) => problem)].flatMap(
+      ([problem, some]) =>
+        problem === undefined ? [] : `${named(some.map(({ host }) => host))}: ${problem}`,
+    );
+    const failures = this.#failures();
+    const isWhole = covered === byHost.size && (covered > 0 || failures.length === 0);
+    const summary = `covering ${covered} of ${byHost.size} hosts`;
+    return { states: [summary, ...problems, ...(isWhole ? [] : failures)], isWhole };
+  }
+}
+
+const FINAL = ["unauthorized", "forbidden", "read_only", "unknown_name"];
+
+/** `answers`: of all servers, about one host. */
+function reportOf(answers: readonly HostCalls[], { kind }: WatchRequest) {
+  const answer = answers.find((one) => "calls" in one);
+  if (answer === undefined) {
+    const [error] = answers.flatMap((one) => ("error" in one && one.error) || []);
+    const reason = error ?? "its agent has no session with a server that answers here";
+    return { isCovered: false, problem: `not covered: ${reason}` };
+  }
+  if (kind === "logs" && !answer.isLogged)
+    return { isCovered: true, problem: "the access log is off; `meshctl tap` needs none" };
+  const unseen = "connections that stayed in an old process after an upgrade are not covered";
+  return { isCovered: true, problem: answer.unseenConnections > 0 ? unseen : undefined };
+}
+
+function named(hosts: readonly string[]): string {
+  const more = hosts.length - HOSTS_NAMED_MAX;
+  return (
+    hosts.toSorted().slice(0, HOSTS_NAMED_MAX).join(", ") + (more > 0 ? ` and ${more} more` : "")
+  );
+}

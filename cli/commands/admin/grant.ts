@@ -1,0 +1,85 @@
+import type { GrantRequest } from "../../../agent/api/operator/operator-api.ts";
+import { isHostName } from "../../../agent/api/session/join-token.ts";
+import { usage } from "../../base/failure.ts";
+import {
+  type AddCommand,
+  clientOf,
+  examples,
+  type OutputOptions,
+  type ServerOptions,
+  type Surroundings,
+  withOutput,
+  withServer,
+} from "../../client/command-context.ts";
+import { print } from "../../output/output.ts";
+import { parseAccount } from "./token-create.ts";
+
+type GrantOptions = OutputOptions & ServerOptions;
+
+const VERBS: Readonly<Record<GrantRequest["change"], string>> = {
+  add: "let a host hold more service accounts",
+  remove:
+    "take service accounts from a host; its certificates for them end within 24 h, its endpoints at once",
+  set: "let a host hold these service accounts and no others",
+};
+
+export const addGrant: AddCommand = (program, around) => {
+  const grant = program
+    .command("grant")
+    .description("Service accounts that joined hosts may hold. A change needs no new join.");
+  const list = grant
+    .command("list")
+    .summary("show what each host may hold")
+    .argument("[host]", "only this one")
+    .action((host: string | undefined, options: GrantOptions) => listGrants(around, host, options));
+  withServer(withOutput(list));
+  examples(list, "meshctl grant list", "meshctl grant list db-1 -o json");
+  for (const change of ["add", "remove", "set"] as const) {
+    const command = grant
+      .command(change)
+      .summary(VERBS[change])
+      .argument("<host>", "its name in the mesh")
+      .argument(
+        change === "set" ? "[accounts...]" : "<accounts...>",
+        "NAMESPACE/ACCOUNT (namespace default if left out)",
+      )
+      .action((host: string, accounts: readonly string[], options: GrantOptions) =>
+        changeGrant(around, host, { change, serviceAccounts: accounts.map(parseAccount) }, options),
+      );
+    withServer(withOutput(command));
+    examples(command, `meshctl grant ${change} db-1 default/ratings`);
+  }
+};
+
+async function listGrants(
+  around: Surroundings,
+  host: string | undefined,
+  options: GrantOptions,
+): Promise<void> {
+  const { hosts } = await clientOf(around, options).grants();
+  const shown = hosts.filter((one) => host === undefined || one.host === host);
+  await print(around.terminal, options.output, shown, () => ({
+    columns: ["host", "service accounts"],
+    rows: shown.map((one) => [one.host, one.serviceAccounts.join(", ") || "-"]),
+    empty:
+      host === undefined
+        ? "no host has joined yet; `meshctl token create --host NAME` invites one"
+        : `no host ${JSON.stringify(host)} has joined`,
+  }));
+}
+
+async function changeGrant(
+  around: Surroundings,
+  host: string,
+  request: GrantRequest,
+  options: GrantOptions,
+): Promise<void> {
+  if (!isHostName(host)) throw usage(`${JSON.stringify(host)} is no host name`);
+  const answer = await clientOf(around, options).changeGrant(host, request);
+  const { serviceAccounts, isChanged } = answer;
+  await print(around.terminal, options.output, answer, () => ({
+    columns: [],
+    rows: [],
+    empty: `${host} ${isChanged ? "may now hold" : "already held"} ${serviceAccounts.join(", ") || "no service account"}`,
+  }));
+}

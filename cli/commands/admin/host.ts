@@ -1,0 +1,145 @@
+import type { HostView } from "../../../agent/api/operator/operator-api.ts";
+import { ADMIN_SOCKET } from "../../../agent/api/session/admin.ts";
+import { isHostName } from "../../../agent/api/session/join-token.ts";
+import { labelsText } from "../../../agent/api/summary.ts";
+import { CommandFailure, usage } from "../../base/failure.ts";
+import { AdminClient } from "../../client/admin-client.ts";
+import {
+  type AddCommand,
+  clientOf,
+  examples,
+  type OutputOptions,
+  type ServerOptions,
+  type Surroundings,
+  withOutput,
+  withServer,
+} from "../../client/command-context.ts";
+import { clean, print, shortDuration, type Table } from "../../output/output.ts";
+import { whyNotServing } from "../../service/membership.ts";
+import { addLabel, type Labels, parseSeconds, removalText } from "../host-settings.ts";
+
+type Options = OutputOptions & ServerOptions;
+interface SetOptions extends Options {
+  readonly label?: Labels;
+  readonly unlabel?: readonly string[];
+  readonly removeAfter?: string;
+  readonly dryRun?: true;
+}
+interface WaitOptions {
+  readonly timeout: string;
+  readonly admin?: string;
+}
+
+const WAIT_LOOK_MS = 250;
+
+export const addHost: AddCommand = (program, around) => {
+  const host = program.command("host").description("Labels of hosts, and removal of absent ones.");
+  const list = host
+    .command("list")
+    .summary("show each host's labels, Workloads, group and absence")
+    .action((options: Options) => listHosts(around, options));
+  examples(withServer(withOutput(list)), "meshctl host list");
+  const set = host
+    .command("set")
+    .summary("change a host's labels or removal time")
+    .argument("<host>", "its name in the mesh")
+    .option("--label <name=value>", "add or change a label; may be repeated", addLabel)
+    .option<readonly string[]>(
+      "--unlabel <name>",
+      "remove a label; may be repeated",
+      (name, before = []) => [...before, name],
+    )
+    .option(
+      "--remove-after <duration>",
+      "remove the host when it has been away for this long, or `never`",
+    )
+    .option("--dry-run", "only show which Workloads the host would gain and lose")
+    .action((name: string, options: SetOptions) => setHost(around, name, options));
+  examples(withServer(withOutput(set)), "meshctl host set vm1 --label role=web --remove-after 1h");
+  const prune = host
+    .command("prune")
+    .summary("remove all hosts that are past their removal time, even if the server holds that")
+    .action((options: Options) => pruneHosts(around, options));
+  examples(withServer(withOutput(prune)), "meshctl host prune");
+  const wait = host
+    .command("wait")
+    .summary("wait until this host has joined and its agent serves")
+    .description(
+      "Exits with 0 once this host's agent has a configuration and its redirect is in place, and with 1 after the timeout. It asks only the local agent, so a config server that is down later does not make it fail.",
+    )
+    .option("--timeout <duration>", "how long to wait", "5m")
+    .option("--admin <path>", `the agent's admin socket (default: ${ADMIN_SOCKET})`)
+    .action((options: WaitOptions) => waitForAgent(around, options));
+  examples(wait, "meshctl host wait --timeout 2m");
+};
+
+const tableOf = (hosts: readonly HostView[]): Table => ({
+  columns: ["host", "labels", "workloads", "group", "remove after", "away"],
+  rows: hosts.map(({ name, labels, workloads, group, removeAfterMs, awayMs }) => [
+    name,
+    labelsText(labels),
+    workloads.join(", ") || "-",
+    group === undefined ? "-" : `${group.name} (token ${group.tokenId})`,
+    removalText(removeAfterMs),
+    awayMs === undefined ? "-" : shortDuration(awayMs),
+  ]),
+  empty: "no host has joined yet; `meshctl token create` invites some",
+});
+
+async function listHosts(around: Surroundings, options: Options): Promise<void> {
+  const { hosts } = await clientOf(around, options).hosts();
+  await print(around.terminal, options.output, hosts, () => tableOf(hosts));
+}
+
+async function setHost(around: Surroundings, name: string, options: SetOptions): Promise<void> {
+  const { label = {}, unlabel = [], removeAfter: after, dryRun } = options;
+  if (!isHostName(name)) throw usage(`${JSON.stringify(name)} is no host name`);
+  const labels = { ...label, ...Object.fromEntries(unlabel.map((one) => [one, null])) };
+  if (unlabel.some((one) => Object.hasOwn(label, one)))
+    throw usage("--label and --unlabel name the same label");
+  if (Object.keys(labels).length === 0 && after === undefined)
+    throw usage("there is nothing to change", "give --label, --unlabel or --remove-after");
+  const seconds =
+    after === undefined || after === "never" ? null : parseSeconds("--remove-after", after);
+  const answer = await clientOf(around, options).configureHost(name, {
+    labels,
+    removeAfterSeconds: after === undefined ? undefined : seconds,
+    isDryRun: dryRun === true,
+  });
+  const { terminal } = around;
+  await print(terminal, options.output, answer, () => tableOf([answer.host]));
+  const [gains, loses] = dryRun ? ["would gain", "would lose"] : ["gains", "loses"];
+  for (const one of answer.gained) terminal.err(`${name} ${gains} Workload ${clean(one)}`);
+  for (const one of answer.lost)
+    terminal.err(
+      `warning: ${name} ${loses} Workload ${clean(one)}. If its app keeps running, no policy guards its ports`,
+    );
+}
+
+async function pruneHosts(around: Surroundings, options: Options): Promise<void> {
+  const { removed } = await clientOf(around, options).pruneHosts();
+  await print(around.terminal, options.output, { removed }, () => ({
+    columns: ["removed"],
+    rows: removed.map((name) => [name]),
+    empty: "no host is past its removal time",
+  }));
+}
+
+async function waitForAgent({ terminal }: Surroundings, options: WaitOptions): Promise<void> {
+  const looks = (parseSeconds("--timeout", options.timeout) * 1_000) / WAIT_LOOK_MS;
+  const admin = new AdminClient(options.admin);
+  // Counts looks instead of reading the clock, because NTP may step it during a first boot.
+  for (let look = 0; ; look++) {
+    const why = await admin.status().then(whyNotServing, (cause: unknown) => {
+      if (cause instanceof CommandFailure) return cause.message;
+      throw cause;
+    });
+    if (why === undefined) return terminal.out("this host's agent serves");
+    if (look >= looks)
+      throw new CommandFailure(
+        `this host's agent does not serve after ${options.timeout}: ${why}`,
+        "`journalctl -u ironmesh-join -u ironmesh-agent` shows the reason",
+      );
+    await terminal.sleep(WAIT_LOOK_MS);
+  }
+}

@@ -1,0 +1,121 @@
+import { Option } from "commander";
+import { CommandFailure, usage } from "../../base/failure.ts";
+import { readSecret } from "../../base/secret.ts";
+import type { Terminal } from "../../base/terminal.ts";
+import { type AddCommand, examples, type Surroundings } from "../../client/command-context.ts";
+import {
+  type Context,
+  chooseContext,
+  contextsFile,
+  readContexts,
+  writeContext,
+} from "../../client/contexts.ts";
+import { logInByProvider } from "../../client/provider-login.ts";
+import { ServerClient } from "../../client/server-client.ts";
+import { fetchRoot, parseServerUrl } from "../../client/server-connection.ts";
+
+interface LoginOptions {
+  readonly caSha256?: string;
+  readonly tokenFile: string;
+  readonly oidc?: true;
+  readonly paste?: true;
+  readonly context?: string;
+}
+
+/** The server to log in to, and the context's name. */
+interface Target {
+  readonly name: string;
+  readonly url: URL;
+  /** Resolves to the mesh's root certificate, once it is proven. */
+  trust(): Promise<string>;
+}
+
+export const addLogin: AddCommand = (program, around) => {
+  const command = program
+    .command("login")
+    .summary("log in to a config server")
+    .description(
+      "Checks the server's CA against the hash, then keeps its address, CA and your token as a context. The server prints all three when it starts for the first time. Without a server, logs in again to the context's.",
+    )
+    .argument("[server]", "https://HOST:15010")
+    .option("--ca-sha256 <hash>", "SHA-256 of the mesh's root certificate, 64 hex digits")
+    .option(
+      "--token-file <file>",
+      "file that holds the operator token, readable by its owner alone; - for standard input, or a prompt that does not show it",
+      "-",
+    )
+    .addOption(
+      new Option(
+        "--oidc",
+        "log in at the mesh's OpenID provider, with a browser on any machine",
+      ).conflicts("tokenFile"),
+    )
+    .addOption(
+      new Option(
+        "--paste",
+        "as --oidc, but paste the browser's answer instead of confirming a code",
+      )
+        .implies({ oidc: true })
+        .conflicts("tokenFile"),
+    )
+    .option("--context <name>", "name to remember it by (default: the server's host name)")
+    .action((server: string | undefined, options: LoginOptions) => login(around, server, options));
+  examples(
+    command,
+    "meshctl login https://mesh-1:15010 --ca-sha256 5e0f... --token-file /var/lib/ironmesh/server/operator-token",
+    "pass mesh/operator | meshctl login https://mesh-1:15010 --ca-sha256 5e0f... --context prod",
+    "meshctl login https://mesh-1:15010 --ca-sha256 5e0f... --oidc",
+    "meshctl login --oidc   # the next day",
+  );
+};
+
+async function login(
+  { terminal }: Surroundings,
+  server: string | undefined,
+  options: LoginOptions,
+): Promise<void> {
+  const { name, url, trust } =
+    server === undefined ? knownTarget(terminal, options) : newTarget(server, options);
+  const token = options.oidc === true ? "" : await readToken(terminal, options.tokenFile);
+  const context: Context = { server: url.href.replace(/\/$/, ""), caPem: await trust(), token };
+  const client = new ServerClient(context);
+  const self =
+    options.oidc === true
+      ? await logInByProvider(terminal, client, options.paste === true)
+      : { ...(await client.login()), token };
+  const file = contextsFile(terminal.env);
+  writeContext(file, name, { ...context, token: self.token });
+  terminal.out(
+    `logged in to ${url.host} as ${self.operator}; context ${name} is now the one in use (${file})`,
+  );
+  if (self.roles !== undefined) terminal.out(`roles: ${self.roles.join(", ")}`);
+}
+
+function newTarget(server: string, options: LoginOptions): Target {
+  const url = parseServerUrl(server);
+  const caSha256 = (options.caSha256 ?? "").replaceAll(":", "").toLowerCase();
+  if (!/^[0-9a-f]{64}$/.test(caSha256))
+    throw usage("--ca-sha256 must be 64 hex digits", "the server prints it when it starts");
+  return { name: options.context ?? url.hostname, url, trust: () => fetchRoot(url, caSha256) };
+}
+
+function knownTarget({ env }: Terminal, options: LoginOptions): Target {
+  const name =
+    options.context ?? env["IRONMESH_CONTEXT"] ?? readContexts(contextsFile(env)).current;
+  if (name === undefined || options.caSha256 !== undefined)
+    throw usage(
+      "the server is missing",
+      "run `meshctl login https://SERVER:15010 --ca-sha256 HASH`",
+    );
+  const { server, caPem } = chooseContext(env, name);
+  return { name, url: parseServerUrl(server), trust: () => Promise.resolve(caPem) };
+}
+
+async function readToken(terminal: Terminal, file: string): Promise<string> {
+  const token = await readSecret(terminal, "operator token", file);
+  if (/^[\x21-\x7e]{8,4096}$/.test(token)) return token;
+  throw new CommandFailure(
+    "that is no operator token",
+    "the first one lies in the server's state directory, in operator-token",
+  );
+}

@@ -1,0 +1,247 @@
+import { Option } from "commander";
+import { isOperatorName, type OperatorView } from "../../../agent/api/operator/operator-api.ts";
+import {
+  isRole,
+  type Role,
+  roleProblem,
+  tapperOf,
+  writerOf,
+} from "../../../agent/api/operator/roles.ts";
+import { parseDuration } from "../../../agent/api/schema/duration.ts";
+import { usage } from "../../base/failure.ts";
+import {
+  type AddCommand,
+  contextOf,
+  examples,
+  type OutputOptions,
+  type ServerOptions,
+  type Surroundings,
+  withOutput,
+  withServer,
+} from "../../client/command-context.ts";
+import { type Context, caSha256Of, localAccess } from "../../client/contexts.ts";
+import { ServerClient } from "../../client/server-client.ts";
+import { print, shortDuration } from "../../output/output.ts";
+import { warnOfRevokedGroupTokens } from "../revoked-group-tokens.ts";
+
+const DAY_MS = 86_400_000;
+
+interface Where extends ServerOptions {
+  readonly stateDir?: string;
+}
+interface CreateOptions extends Where, OutputOptions {
+  readonly ttl: number;
+  readonly role?: readonly Role[];
+  readonly readOnly?: true;
+  readonly replace?: true;
+}
+
+export const addOperator: AddCommand = (program, around) => {
+  const operator = program
+    .command("operator")
+    .description(
+      "Manage operators' tokens. Each operator has a name, which the audit shows, roles, and a token that expires. On the server's machine root needs no token: --state-dir.",
+    );
+  addCreate(operator, around);
+  addList(operator, around);
+  addRoles(operator, around);
+  addExtend(operator, around);
+  addRevoke(operator, around);
+};
+
+const addCreate: AddCommand = (operator, around) => {
+  const command = operator
+    .command("create")
+    .summary("make an operator and print the token")
+    .argument("<name>", "a person or a program; the audit shows it")
+    .addOption(ttlOption("how long the token is valid: 12h, 366d at most"))
+    .option(
+      "--role <role>",
+      "read, write:NAMESPACE, tap:NAMESPACE or admin; may be repeated (default: admin; with --replace, the present roles)",
+      addRole,
+    )
+    .addOption(new Option("--read-only", "the same as --role read").conflicts("role"))
+    .option("--replace", "give the operator of this name a new token; the old one ends")
+    .action((name: string, options: CreateOptions) => create(around, name, options));
+  withWhere(withOutput(command));
+  examples(
+    command,
+    "meshctl operator create ann",
+    "meshctl operator create shop-ci --role write:shop",
+    "meshctl operator create grafana --read-only --ttl 366d",
+    "sudo meshctl operator create ann --replace --state-dir /var/lib/ironmesh/server   # without any token",
+  );
+};
+
+const addList: AddCommand = (operator, around) => {
+  const command = operator
+    .command("list")
+    .summary("show operators and when their tokens end")
+    .action((options: Where & OutputOptions) => list(around, options));
+  withWhere(withOutput(command));
+  examples(command, "meshctl operator list");
+};
+
+const addRoles: AddCommand = (operator, around) => {
+  const command = operator
+    .command("roles")
+    .summary("replace an operator's roles and keep the token")
+    .argument("<name>")
+    .argument("<role...>", "read, write:NAMESPACE, tap:NAMESPACE or admin", addRole)
+    .action(async (name: string, wanted: readonly Role[], options: Where) => {
+      const answer = await clientFor(around, options).setRoles(checked(name), wanted);
+      around.terminal.out(`${name} has the roles ${answer.roles.join(", ")}`);
+      warnOfRevokedGroupTokens(around.terminal, answer);
+    });
+  withWhere(command);
+  examples(command, "meshctl operator roles ann write:shop write:search");
+};
+
+/** For commander: adds one word to the roles before it. */
+export function addRole(text: string, before: readonly Role[] = []): readonly Role[] {
+  if (isRole(text)) return [...before, text];
+  throw usage(`the role ${JSON.stringify(text)} ${roleProblem(text)}`);
+}
+
+const addExtend: AddCommand = (operator, around) => {
+  const command = operator
+    .command("extend")
+    .summary("keep an operator's token valid for longer")
+    .argument("<name>")
+    .addOption(ttlOption("from now on; never shortens"))
+    .action((name: string, options: Where & { readonly ttl: number }) =>
+      extend(around, name, options),
+    );
+  withWhere(command);
+  examples(command, "meshctl operator extend ann --ttl 180d");
+};
+
+const addRevoke: AddCommand = (operator, around) => {
+  const command = operator
+    .command("revoke")
+    .summary("end an operator's token, open dashboards and unused join tokens at once")
+    .argument("<name>")
+    .action((name: string, options: Where) => revoke(around, name, options));
+  withWhere(command);
+  examples(
+    command,
+    "meshctl operator revoke ann",
+    "sudo meshctl operator revoke admin --state-dir /var/lib/ironmesh/server",
+  );
+};
+
+const withWhere: typeof withServer = (command) =>
+  withServer(command).option(
+    "--state-dir <dir>",
+    "on the server's machine, as root: that server's state directory, in place of a token",
+  );
+
+const contextFor = (around: Surroundings, options: Where): Context => {
+  const { stateDir, context } = options;
+  if (stateDir === undefined) return contextOf(around, options);
+  if (context !== undefined)
+    throw usage("--context and --state-dir name two servers", "leave one out");
+  return localAccess(stateDir);
+};
+const clientFor = (around: Surroundings, options: Where): ServerClient =>
+  new ServerClient(contextFor(around, options), (text) => around.terminal.err(text));
+
+function parseTtl(text: string): number {
+  const [, days] = /^(\d{1,4})d$/.exec(text) ?? [];
+  const parsed = days === undefined ? parseDuration(text) : undefined;
+  if (parsed?.ok === false) throw usage(`--ttl ${parsed.error}`, "days are written 90d");
+  const ms = parsed?.value ?? Number(days) * DAY_MS;
+  if (ms < 1000 || ms > 366 * DAY_MS) throw usage("--ttl must be from 1s to 366d");
+  return ms;
+}
+const ttlOption = (prose: string): Option =>
+  new Option("--ttl <duration>", prose).argParser(parseTtl).default(90 * DAY_MS, "90d");
+
+const checked = (name: string): string => {
+  if (isOperatorName(name)) return name;
+  throw usage("that is no operator's name", "use 1 to 64 letters, digits, `.`, `_`, `@` or `-`");
+};
+
+async function create(around: Surroundings, name: string, options: CreateOptions): Promise<void> {
+  const { terminal } = around;
+  const request = {
+    name: checked(name),
+    ttlSeconds: Math.floor(options.ttl / 1000),
+    ...(options.role === undefined ? {} : { roles: options.role }),
+    isReadOnly: options.readOnly === true,
+    replaces: options.replace === true,
+  };
+  const made = await clientFor(around, options).createOperator(request);
+  const table = () => ({ columns: [], rows: [], empty: made.token });
+  await print(terminal, options.output, { name, ...made }, table);
+  warnOfRevokedGroupTokens(terminal, made);
+  if (made.keptGroupTokens !== undefined)
+    terminal.err(
+      `${name}'s group tokens stay valid: ${made.keptGroupTokens.join(", ")}. If the old token has leaked, run \`meshctl token revoke ID\` for each`,
+    );
+  if (options.output !== "table") return;
+  const context = contextFor(around, options);
+  terminal.err(
+    [
+      ...(made.roles === undefined ? [] : [`${name} has the roles ${made.roles.join(", ")}`]),
+      `${name}'s token, valid until ${day(made.expiresAtMs)}; it is not shown again. Next, then paste it:`,
+      `  meshctl login ${context.server} --ca-sha256 ${caSha256Of(context)}`,
+    ].join("\n"),
+  );
+}
+
+async function list(around: Surroundings, options: Where & OutputOptions): Promise<void> {
+  const { operators } = await clientFor(around, options).operators();
+  const nowMs = around.terminal.nowMs();
+  await print(around.terminal, options.output, operators, () => ({
+    columns: ["name", "roles", "made by", "made", "token ends"],
+    rows: operators.map((one) => [
+      one.name,
+      [...(one.taps ?? []).map(tapperOf), ...(one.writes ?? []).map(writerOf)].join(", ") ||
+        (one.isReadOnly ? "read" : "admin"),
+      one.createdBy ?? "server",
+      day(one.createdAtMs),
+      endOf(one, nowMs),
+    ]),
+    empty: "there is no operator",
+  }));
+}
+
+function endOf({ expiresAtMs }: OperatorView, nowMs: number): string {
+  if (expiresAtMs === undefined) return "never: `meshctl operator extend` gives it an end";
+  if (expiresAtMs <= nowMs) return `has ended on ${day(expiresAtMs)}`;
+  return `${day(expiresAtMs)} (in ${shortDuration(expiresAtMs - nowMs)})`;
+}
+
+async function extend(
+  around: Surroundings,
+  name: string,
+  options: Where & { readonly ttl: number },
+): Promise<void> {
+  const ttlSeconds = Math.floor(options.ttl / 1000);
+  const { expiresAtMs } = await clientFor(around, options).extendOperator(
+    checked(name),
+    ttlSeconds,
+  );
+  around.terminal.out(`${name}'s token is valid until ${day(expiresAtMs)}`);
+}
+
+async function revoke(around: Surroundings, name: string, options: Where): Promise<void> {
+  const { terminal } = around;
+  const answer = await clientFor(around, options).revokeOperator(checked(name));
+  const { uninvited, made, left } = answer;
+  terminal.out(`${name} is no operator any more`);
+  if (uninvited.length > 0)
+    terminal.err(`unused join tokens that ${name} made ended too, for ${uninvited.join(", ")}`);
+  warnOfRevokedGroupTokens(terminal, answer);
+  if (made.length > 0)
+    terminal.err(
+      `if the token had leaked: ${name} made the operators ${made.join(", ")}, who are still valid; \`meshctl audit\` shows what else`,
+    );
+  if (left === 0)
+    terminal.err(
+      "no operator's token is valid any more. Make one as root on the server's machine: meshctl operator create NAME --state-dir /var/lib/ironmesh/server",
+    );
+}
+
+const day = (ms: number): string => new Date(ms).toISOString().slice(0, 10);

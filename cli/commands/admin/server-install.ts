@@ -1,0 +1,51 @@
+import { existsSync, readFileSync } from "node:fs";
+import { join } from "node:path";
+import type { Command } from "commander";
+import { usage } from "../../base/failure.ts";
+import { type AddCommand, examples } from "../../client/command-context.ts";
+import {
+  addServerOptions,
+  SERVER_STATE_DIR,
+  serverOptionsOf,
+  typedLines,
+} from "../../options/server-options.ts";
+import { installServer } from "../../service/install-server.ts";
+import { SERVER_CONFIG } from "../../service/unit-files.ts";
+
+export const addServerInstall: AddCommand = (server, { terminal }) => {
+  const command = addServerOptions(server.command("install"))
+    .summary("install the config server as a service and start it")
+    .description(
+      `As root on a systemd host: installs this executable, the server's unit and its user, writes the given options to ${SERVER_CONFIG}, and starts the server. Run it again after an upgrade.`,
+    )
+    .action((_, own: Command) => {
+      const { stateDir, isNewEpoch, consulTokenFile } = serverOptionsOf(own);
+      if (stateDir !== SERVER_STATE_DIR)
+        throw usage(
+          `the service keeps its state in ${SERVER_STATE_DIR}`,
+          `move what is in ${stateDir} there, then leave --state-dir out`,
+        );
+      if (isNewEpoch === true)
+        throw usage(
+          "--new-epoch is for one start, not for a service",
+          `stop the service, run \`meshctl server --config ${SERVER_CONFIG} --new-epoch\` until it has started, then start the service`,
+        );
+      const url = installServer(typedLines(own), consulTokenFile);
+      terminal.out(`the config server runs at ${url}, and starts at every boot`);
+      const token = join(SERVER_STATE_DIR, "operator-token");
+      if (!existsSync(token)) return; // operators have tokens of their own by now
+      const hash = readFileSync(join(SERVER_STATE_DIR, "ca-sha256"), "utf8").trim();
+      terminal.err(
+        [
+          "next, here as root:",
+          `  meshctl login ${url} --ca-sha256 ${hash} --token-file ${token}`,
+        ].join("\n"),
+      );
+    });
+  examples(
+    command,
+    "meshctl server install",
+    "meshctl server install --advertise mesh-1.example.com",
+    "meshctl server install --registry consul --consul-address https://consul:8501",
+  );
+};

@@ -1,0 +1,161 @@
+import { Option } from "commander";
+import type { TokenRequest } from "../../../agent/api/operator/operator-api.ts";
+import { DEFAULT_NAMESPACE } from "../../../agent/api/resource.ts";
+import {
+  isGrantableAccount,
+  isHostName,
+  isNamePattern,
+} from "../../../agent/api/session/join-token.ts";
+import { usage } from "../../base/failure.ts";
+import {
+  type AddCommand,
+  clientOf,
+  examples,
+  type OutputOptions,
+  type ServerOptions,
+  type Surroundings,
+  withOutput,
+  withServer,
+} from "../../client/command-context.ts";
+import { print } from "../../output/output.ts";
+import { addLabel, type Labels, parseSeconds } from "../host-settings.ts";
+
+interface CreateOptions extends OutputOptions, ServerOptions {
+  readonly host?: string;
+  readonly group?: string;
+  readonly names?: string;
+  readonly maxHosts?: number;
+  readonly from?: readonly string[];
+  readonly serviceAccount: readonly string[];
+  readonly label?: Labels;
+  /** Seconds, both. */
+  readonly ttl?: number;
+  readonly removeAfter?: number;
+  readonly address?: string;
+}
+
+const HOST_TTL_SECONDS = 3_600;
+
+export const addTokenCreate: AddCommand = (token, around) => {
+  const forGroup = (flags: string, prose: string): Option =>
+    new Option(flags, `with --group: ${prose}`).conflicts("host");
+  const create = token
+    .command("create")
+    .summary("make a join token for a host, or for a group of hosts")
+    .description(
+      "Makes a token with which one host joins once (--host), or many hosts join (--group). It carries the server's address, the hash of the mesh's CA and the service accounts the hosts may hold. Treat it as a password while it can be used.",
+    )
+    .option("--host <name>", "name of the host in the mesh")
+    .addOption(
+      new Option(
+        "--group <name>",
+        "name of a scaling group; needs --max-hosts and --ttl",
+      ).conflicts(["host", "address"]),
+    )
+    .addOption(forGroup("--names <pattern>", "host names, with one * (default: GROUP-*)"))
+    .addOption(forGroup("--max-hosts <count>", "most members at one time").argParser(parseCount))
+    .addOption(
+      forGroup("--from <cidr>", "admit only hosts from this block; may be repeated").argParser<
+        readonly string[]
+      >((text, before = []) => [...before, text]),
+    )
+    .addOption(
+      new Option(
+        "--service-account <namespace/account>",
+        "service account the host may hold (namespace default if left out); may be repeated",
+      )
+        .argParser<readonly string[]>((text, before) => [...before, parseAccount(text)])
+        .default([], "none"),
+    )
+    .option(
+      "--label <name=value>",
+      "label of the host, for `hostSelector`; may be repeated",
+      addLabel,
+    )
+    .option(
+      "--ttl <duration>",
+      "how long it can be used: up to 7d for a host (default: 1h), 366d for a group",
+      (text) => parseSeconds("--ttl", text),
+    )
+    .option(
+      "--remove-after <duration>",
+      "remove the host when it has been away for this long (default: never)",
+      (text) => parseSeconds("--remove-after", text),
+    )
+    .option(
+      "--address <ip>",
+      "address the host's services are reached at (default: where it joins from)",
+    )
+    .action((options: CreateOptions) => createToken(around, options));
+  withServer(withOutput(create));
+  examples(
+    create,
+    "meshctl token create --host db-1 --service-account default/ratings",
+    "meshctl token create --host db-1 --service-account ratings | ssh root@db-1 meshctl join -",
+    "meshctl token create --group web --label role=web --service-account web --max-hosts 40 --ttl 90d --remove-after 15m",
+  );
+};
+
+export function parseAccount(text: string): string {
+  const account = text.includes("/") ? text : `${DEFAULT_NAMESPACE}/${text}`;
+  if (!isGrantableAccount(account))
+    throw usage(`${JSON.stringify(text)} is no service account`, "write NAMESPACE/ACCOUNT");
+  return account;
+}
+
+function parseCount(text: string): number {
+  if (!/^[1-9]\d{0,8}$/.test(text)) throw usage("--max-hosts must be a whole number from 1");
+  return Number(text);
+}
+
+async function createToken(around: Surroundings, options: CreateOptions): Promise<void> {
+  const { host, group, address, label, removeAfter } = options;
+  const request: TokenRequest = {
+    ...(group === undefined ? forHost(options) : forGroup(group, options)),
+    serviceAccounts: options.serviceAccount,
+    ...(address === undefined ? {} : { address }),
+    ...(label === undefined ? {} : { labels: label }),
+    ...(removeAfter === undefined ? {} : { removeAfterSeconds: removeAfter }),
+  };
+  const created = await clientOf(around, options).createToken(request);
+  const table = () => ({ columns: [], rows: [], empty: created.token });
+  await print(around.terminal, options.output, created, table);
+  if (options.output !== "table") return;
+  around.terminal.err(
+    group === undefined
+      ? `next, on ${host}: \`meshctl join -\`, then paste the token. It works once, and must not be an argument: others can read those`
+      : "next, on each host: write the token to /etc/ironmesh/join-token (mode 600) and run `meshctl join --at-boot`. See docs/scaling-groups.md",
+  );
+}
+
+type Invited = Pick<TokenRequest, "host" | "ttlSeconds" | "group">;
+
+function forHost({ host, ttl = HOST_TTL_SECONDS }: CreateOptions): Invited {
+  if (host === undefined) throw usage("the token needs --host NAME or --group NAME");
+  if (!isHostName(host))
+    throw usage(
+      `${JSON.stringify(host)} is no host name`,
+      host.includes("*") ? "a pattern needs --group and --names" : "use a-z, 0-9, - and .",
+    );
+  return { host, ttlSeconds: ttl };
+}
+
+/** No default for --ttl: a token that ends unnoticed in a launch template breaks the next scale-out. */
+function forGroup(
+  name: string,
+  { names = `${name}-*`, maxHosts, ttl, from }: CreateOptions,
+): Invited {
+  if (!isHostName(name) || name.includes("."))
+    throw usage(`${JSON.stringify(name)} is no group name`, "use a-z, 0-9 and -");
+  if (!isNamePattern(names))
+    throw usage(
+      `${JSON.stringify(names)} is no name pattern`,
+      "write fixed text with one *, such as 'web-*'",
+    );
+  if (maxHosts === undefined || ttl === undefined)
+    throw usage(
+      "a group token needs --max-hosts and --ttl",
+      "for example: --max-hosts 40 --ttl 90d",
+    );
+  return { host: names, ttlSeconds: ttl, group: { name, hostsMax: maxHosts, from } };
+}

@@ -1,0 +1,100 @@
+import type { TokenView } from "../../../agent/api/operator/operator-api.ts";
+import { labelsText } from "../../../agent/api/summary.ts";
+import { usage } from "../../base/failure.ts";
+import {
+  type AddCommand,
+  clientOf,
+  examples,
+  type OutputOptions,
+  type ServerOptions,
+  type Surroundings,
+  withOutput,
+  withServer,
+} from "../../client/command-context.ts";
+import { clean, print, shortDuration } from "../../output/output.ts";
+import { removalText } from "../host-settings.ts";
+import { addTokenCreate } from "./token-create.ts";
+
+export const addToken: AddCommand = (program, around) => {
+  const token = program.command("token").description("Invite hosts into the mesh.");
+  addList(token, around);
+  addRevoke(token, around);
+  addTokenCreate(token, around);
+};
+
+const addList: AddCommand = (token, around) => {
+  const command = token
+    .command("list")
+    .summary("show join tokens that can still be used")
+    .action((options: OutputOptions & ServerOptions) => listTokens(around, options));
+  withServer(withOutput(command));
+  examples(command, "meshctl token list");
+};
+
+interface RevokeOptions extends ServerOptions {
+  readonly expel?: true;
+}
+
+const addRevoke: AddCommand = (token, around) => {
+  const command = token
+    .command("revoke")
+    .summary("end a group token, or a join token that is still unused")
+    .argument("<id>", "as `meshctl token list` shows it; never the token itself")
+    .option(
+      "--expel",
+      "also remove all hosts that joined with this group token, even if it has ended",
+    )
+    .action((id: string, options: RevokeOptions) => revokeToken(around, id, options));
+  withServer(command);
+  examples(
+    command,
+    "meshctl token revoke 5e0f9a3b1c2d",
+    "meshctl token revoke 5e0f9a3b1c2d --expel",
+  );
+};
+
+async function listTokens(around: Surroundings, options: OutputOptions & ServerOptions) {
+  const { tokens } = await clientOf(around, options).joinTokens();
+  const nowMs = around.terminal.nowMs();
+  const hasMore = tokens.some(
+    (one) => (one.group ?? one.labels ?? one.removeAfterMs) !== undefined,
+  );
+  await print(around.terminal, options.output, tokens, () => ({
+    columns: [
+      ...["id", "host", "service accounts", "made by", "ends in"],
+      ...(hasMore ? ["group", "labels", "remove after"] : []),
+    ],
+    rows: tokens.map((one) => [
+      one.id,
+      one.host,
+      one.serviceAccounts.join(", "),
+      one.createdBy,
+      shortDuration(one.expiresAtMs - nowMs),
+      ...(hasMore ? [groupText(one), labelsText(one.labels), removalText(one.removeAfterMs)] : []),
+    ]),
+    empty: "no join token can be used now",
+  }));
+}
+
+function groupText({ group }: TokenView): string {
+  if (group === undefined) return "-";
+  const from = group.from === undefined ? "" : `, from ${group.from.join(" ")}`;
+  return `${group.name}: ${group.hosts} of ${group.hostsMax} hosts${from}`;
+}
+
+async function revokeToken(around: Surroundings, id: string, options: RevokeOptions) {
+  if (!/^[0-9a-f]{12}$/.test(id))
+    throw usage("that is no id of a join token", "`meshctl token list` shows them");
+  const client = clientOf(around, options);
+  const { remaining = [], expelled = [] } = await client.revokeJoinToken(
+    id,
+    options.expel === true,
+  );
+  const { terminal } = around;
+  terminal.out("the join token has ended: no host can join by it");
+  for (const host of expelled) terminal.out(`expelled ${clean(host)}`);
+  if (remaining.length > 0)
+    terminal.err(
+      `hosts that joined with it remain members (${remaining.length}). To remove them: meshctl token revoke ${id} --expel`,
+    );
+}

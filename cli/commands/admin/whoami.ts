@@ -1,0 +1,73 @@
+import {
+  type AddCommand,
+  clientOf,
+  contextOf,
+  examples,
+  type OutputOptions,
+  type ServerOptions,
+  type Surroundings,
+  withOutput,
+  withServer,
+} from "../../client/command-context.ts";
+import { contextsFile, readContexts, writeContexts } from "../../client/contexts.ts";
+import { Refusal } from "../../client/server-client.ts";
+import { print } from "../../output/output.ts";
+
+export const addWhoami: AddCommand = (program, around) => {
+  const command = program
+    .command("whoami")
+    .summary("show your name, your roles, and the groups that your provider sent")
+    .action((options: ServerOptions & OutputOptions) => whoami(around, options));
+  withServer(withOutput(command));
+  examples(command, "meshctl whoami");
+};
+
+export const addLogout: AddCommand = (program, around) => {
+  const command = program
+    .command("logout")
+    .summary("end your session and forget its token")
+    .description(
+      "Ends a session of `meshctl login --oidc` at the server. An operator token is only removed from this machine: `meshctl operator revoke` ends it.",
+    )
+    .action((options: ServerOptions) => logout(around, options));
+  withServer(command);
+  examples(command, "meshctl logout");
+};
+
+async function whoami(around: Surroundings, options: ServerOptions & OutputOptions): Promise<void> {
+  const self = await clientOf(around, options).login();
+  const { operator, roles = [], expiresAtMs, subjects = [] } = self;
+  await print(around.terminal, options.output, self, () => ({
+    columns: [],
+    rows: [
+      ["operator", operator],
+      ["roles", roles.join(", ") || "not reported by this server"],
+      ...(expiresAtMs === undefined ? [] : [["until", new Date(expiresAtMs).toISOString()]]),
+      ...subjects.map((subject) => ["subject", subject]),
+    ],
+    empty: "",
+  }));
+}
+
+/** The context keeps its server and CA, so that the next login needs neither. */
+async function logout(around: Surroundings, options: ServerOptions): Promise<void> {
+  const { terminal } = around;
+  const { token } = contextOf(around, options);
+  const { hasEnded } = await clientOf(around, options)
+    .logout()
+    .catch((error: unknown) => {
+      if (!(error instanceof Refusal) || error.code !== "unauthorized") throw error;
+      return { hasEnded: true };
+    });
+  const file = contextsFile(terminal.env);
+  const { current, contexts } = readContexts(file);
+  const kept = Object.entries(contexts).map(
+    ([name, one]) => [name, one.token === token ? { ...one, token: "" } : one] as const,
+  );
+  writeContexts(file, { current, contexts: Object.fromEntries(kept) });
+  terminal.out(
+    hasEnded
+      ? "logged out"
+      : "logged out; the operator token stays valid until `meshctl operator revoke` ends it",
+  );
+}

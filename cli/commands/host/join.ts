@@ -1,0 +1,212 @@
+import { existsSync } from "node:fs";
+import { Option } from "commander";
+import { isNamePattern, parseJoinToken } from "../../../agent/api/session/join-token.ts";
+import { CommandFailure, usage } from "../../base/failure.ts";
+import { readSecret } from "../../base/secret.ts";
+import type { Terminal } from "../../base/terminal.ts";
+import { AdminClient } from "../../client/admin-client.ts";
+import { type AddCommand, examples, type Surroundings } from "../../client/command-context.ts";
+import { parseAgentOptions, STATE_DIR } from "../../options/agent-options.ts";
+import { joinWhenReady } from "../../service/first-boot.ts";
+import {
+  installJoinUnit,
+  installService,
+  refuseInstall,
+  startService,
+} from "../../service/install.ts";
+import { readStanding, whyNotServing } from "../../service/membership.ts";
+import { isRoot, isSystemdHost } from "../../service/system.ts";
+import { AGENT_CONFIG, AGENT_UNIT, JOIN_TOKEN_FILE, JOIN_UNIT } from "../../service/unit-files.ts";
+import { warningFor } from "../../shown-token.ts";
+import { tellProblems } from "./check.ts";
+
+interface Given {
+  readonly stateDir: string;
+  readonly run?: true;
+  readonly service: boolean;
+  readonly check: boolean;
+  readonly tokenFile?: string;
+  readonly name?: string;
+  readonly wait?: true;
+  readonly atBoot?: true;
+}
+
+/** From the start of the service to its first version served. */
+const SERVING_MAX_MS = 15_000;
+
+export const addJoin: AddCommand = (program, around) => {
+  const command = program
+    .command("join")
+    .summary("make this host a member of the mesh")
+    .description(
+      "Makes this host a member by a token of `meshctl token create`: proves the server by the token's CA hash, makes the host's key here and gets its first certificate. As root on a systemd host it then installs this executable, the agent's units and its user, and starts the agent. Elsewhere `meshctl agent` runs it.",
+    )
+    .argument(
+      "[token]",
+      "- or nothing: standard input, or a prompt that does not show it. As an argument others can read it",
+    )
+    .option("--token-file <file>", "file that holds the token, readable by its owner alone")
+    .option("--state-dir <dir>", "where the host's keys and state are kept", STATE_DIR)
+    .option("--run", "then go on as the host's agent, until stopped; installs nothing")
+    .option("--no-service", "install and start nothing")
+    .option("--no-check", "do not look at the host afterwards (`meshctl check`)")
+    .option("--name <name>", "with a group token: this host's name (default: from its hostname)")
+    .addOption(
+      new Option(
+        "--wait",
+        "wait for --token-file and retry until the host has joined; do nothing if it is a member",
+      ).conflicts("run"),
+    )
+    .addOption(
+      new Option(
+        "--at-boot",
+        `install and start ${JOIN_UNIT}, which joins as soon as ${JOIN_TOKEN_FILE} exists`,
+      ).conflicts(["run", "wait", "name", "tokenFile"]),
+    )
+    .action((word: string | undefined, given: Given) => join(around, word, given));
+  examples(
+    command,
+    "meshctl join -",
+    "meshctl join --token-file /root/token",
+    "meshctl join - --run < /root/token",
+    "meshctl join --at-boot",
+  );
+};
+
+async function join(around: Surroundings, word: string | undefined, given: Given): Promise<void> {
+  const { terminal, programs } = around;
+  const { stateDir, run } = given;
+  const begunMs = terminal.nowMs();
+  const installs =
+    given.service && run !== true && stateDir === STATE_DIR && isSystemdHost() && isRoot();
+  if (given.atBoot ?? given.wait) return joinUnattended(around, word, given, installs);
+  // The token is good for one use: what can be known against this host is told before.
+  if (installs) await refuse(around);
+  const token = await readToken(terminal, word, given.tokenFile);
+  if (installs) {
+    const parsed = parseJoinToken(token);
+    if (!parsed.ok) throw usage(parsed.error, "ask an operator: meshctl token create --host HOST");
+    installService();
+  }
+  terminal.out(await useToken(around, token, given));
+  if (run === true) {
+    if (given.check) await tellProblems(around, ["--state-dir", stateDir], "to_come");
+    await programs.agent(parseAgentOptions(["--state-dir", stateDir]));
+    return;
+  }
+  if (installs) {
+    startService(stateDir);
+    terminal.out(
+      `${await untilServing(around)} ${seconds(terminal.nowMs() - begunMs)} after the start`,
+    );
+    if (given.check) await tellProblems(around, [], "here");
+    terminal.err("next: meshctl status --agent, or apply a Workload that names this host");
+    return;
+  }
+  if (given.check) await tellProblems(around, ["--state-dir", stateDir], "to_come");
+  const where = stateDir === STATE_DIR ? "" : ` --state-dir ${stateDir}`;
+  terminal.err(`next: meshctl agent${where}`);
+}
+
+/** Returns a line for the user. A member does not use a group token again, because it would take a second place in the group. */
+async function useToken(
+  { programs }: Surroundings,
+  token: string,
+  { stateDir, name }: Given,
+): Promise<string> {
+  const parsed = parseJoinToken(token);
+  const isGroupToken = parsed.ok && isNamePattern(parsed.value.host);
+  const standing = isGroupToken ? await readStanding(stateDir) : undefined;
+  if (standing?.is === "member")
+    return `${standing.host} is a member already, so the token was not used; to join anew, run \`meshctl leave\` first`;
+  const joined = await programs.join(token, stateDir, { name });
+  if (!joined.ok) throw new CommandFailure(joined.error.message, joined.error.next || undefined);
+  return `${joined.value.host} has joined ${joined.value.trustDomain}`;
+}
+
+async function joinUnattended(
+  around: Surroundings,
+  word: string | undefined,
+  { atBoot, tokenFile, stateDir, name, service }: Given,
+  installs: boolean,
+): Promise<void> {
+  if (atBoot === true) {
+    if (word !== undefined || stateDir !== STATE_DIR || !service)
+      throw usage(
+        "--at-boot takes no token and no other option",
+        `put the token into ${JOIN_TOKEN_FILE}`,
+      );
+    installJoinUnit();
+    around.terminal.out(`${JOIN_UNIT} is enabled: it joins as soon as ${JOIN_TOKEN_FILE} exists`);
+    return;
+  }
+  if (word !== undefined || tokenFile === undefined || tokenFile === "-")
+    throw usage("--wait reads the token from a file", "name the file with --token-file");
+  const prepare = async (): Promise<void> => {
+    await refuse(around);
+    installService();
+  };
+  await joinWhenReady(around, {
+    tokenFile,
+    stateDir,
+    name,
+    prepare: installs ? prepare : undefined,
+  });
+}
+
+async function readToken(
+  terminal: Terminal,
+  word: string | undefined,
+  file: string | undefined,
+): Promise<string> {
+  if (word !== undefined && file !== undefined)
+    throw usage("the token is given twice", "leave out one of `-` and --token-file");
+  const isWord = word !== undefined && word !== "-";
+  const token = isWord ? word.trim() : await readSecret(terminal, "join token", file);
+  const warning = file === undefined ? warningFor("meshctl join", word, token) : undefined;
+  if (warning !== undefined) terminal.err(warning);
+  return token;
+}
+
+async function refuse({ programs }: Surroundings): Promise<void> {
+  const refusal = refuseInstall();
+  if (refusal !== undefined) throw refusal;
+  const config = existsSync(AGENT_CONFIG) ? ["--config", AGENT_CONFIG] : [];
+  const options = parseAgentOptions(config);
+  // An old kernel is tried first. Its missing features are only warnings, which the check after the join prints.
+  if (options.redirect !== "none" && (await programs.kernelGaps(options)).length > 0) {
+    const trial = await programs.tryRedirect(options);
+    if (trial.is === "fails")
+      throw new CommandFailure(
+        `the redirect does not work on this kernel: ${trial.reason}`,
+        "`meshctl check` lists the missing features; the token is still good",
+      );
+  }
+  const known = await programs.refuseHost(options);
+  if (known !== undefined)
+    throw new CommandFailure(
+      known,
+      `options of the agent belong into ${AGENT_CONFIG}, one a line without dashes (\`no-dns\`); the token is still good`,
+    );
+}
+
+/** Up is not yet serving: the first version comes from the server. */
+async function untilServing({ terminal }: Surroundings): Promise<string> {
+  const untilMs = terminal.nowMs() + SERVING_MAX_MS;
+  const config = parseAgentOptions(["--config", AGENT_CONFIG]);
+  const admin = new AdminClient(config.adminSocket);
+  for (;;) {
+    const status = await admin.status();
+    const why = whyNotServing(status);
+    if (why === undefined)
+      return `its agent is up and serves version ${status.epoch}.${status.version},`;
+    if (terminal.nowMs() > untilMs)
+      throw new CommandFailure(
+        `the agent runs but serves nothing: ${why}`,
+        `\`journalctl -u ${AGENT_UNIT} -n 50\` says more; it goes on trying`,
+      );
+    await terminal.sleep(20);
+  }
+}
+
+const seconds = (ms: number): string => `${(ms / 1_000).toFixed(1)} s`;

@@ -1,0 +1,74 @@
+import { ADMIN_SOCKET } from "../../../agent/api/session/admin.ts";
+import {
+  type MemberReport,
+  type MembersAnswer,
+  wrongClockOf,
+} from "../../../agent/api/session/gossip.ts";
+import { EXIT_FAILED } from "../../base/failure.ts";
+import { AdminClient } from "../../client/admin-client.ts";
+import {
+  type AddCommand,
+  clientOf,
+  examples,
+  type OutputOptions,
+  type ServerOptions,
+  type Surroundings,
+  withOutput,
+  withServer,
+} from "../../client/command-context.ts";
+import { clockWords, print, shortDuration, type Table } from "../../output/output.ts";
+
+interface MembersOptions extends OutputOptions, ServerOptions {
+  readonly agent?: true;
+  readonly admin?: string;
+}
+
+export const addMembers: AddCommand = (program, around) => {
+  const command = program
+    .command("members")
+    .summary("who of the gossip pool is alive")
+    .description(
+      "Shows the gossip pool as the config server sees it; exit code 1 if somebody should get no traffic. With --agent: as the agent of this host sees it, which is what its balancers go by.",
+    )
+    .option("--agent", "ask this host's agent instead of the config server")
+    .option("--admin <path>", `its admin socket (default: ${ADMIN_SOCKET})`)
+    .action((options: MembersOptions) => members(around, options));
+  withServer(withOutput(command));
+  examples(command, "meshctl members", "meshctl members -o json", "meshctl members --agent");
+};
+
+async function members(around: Surroundings, options: MembersOptions): Promise<void> {
+  const asksAgent = options.agent === true || options.admin !== undefined;
+  const answer = asksAgent
+    ? await new AdminClient(options.admin).members()
+    : await clientOf(around, options).members();
+  if (answer.members.some(({ isDown }) => isDown)) around.setExitCode(EXIT_FAILED);
+  await print(around.terminal, options.output, answer, () =>
+    membersTable(answer, around.terminal.nowMs()),
+  );
+  if (answer.unlisted !== undefined)
+    around.terminal.err(
+      `${answer.unlisted} more members are not shown: in a large pool an agent talks to only a few. \`meshctl members\` lists all.`,
+    );
+}
+
+function membersTable({ observer, members }: MembersAnswer, nowMs: number): Table {
+  return {
+    columns: ["member", "address", "state", "since", "round trip", `traffic from ${observer}`],
+    rows: members.map((member) => [
+      member.name,
+      member.address,
+      member.status,
+      member.sinceMs === undefined ? "-" : shortDuration(nowMs - member.sinceMs),
+      member.rttMs === undefined ? "-" : `${member.rttMs} ms`,
+      trafficOf(member),
+    ]),
+    empty: `${observer} knows of no other member: has another host joined, and is port 15946 open (UDP and TCP)?`,
+  };
+}
+
+function trafficOf(member: MemberReport): string {
+  const clockAheadMs = wrongClockOf(member);
+  if (clockAheadMs !== undefined) return `NO: ${clockWords(clockAheadMs)}`;
+  return member.isDown ? "NO" : member.status === "unheard" ? "yes, never heard" : "yes";
+}

@@ -1,0 +1,134 @@
+import type { Command } from "commander";
+import { parseDuration } from "../../../agent/api/schema/duration.ts";
+import { ADMIN_SOCKET, type AgentStatus } from "../../../agent/api/session/admin.ts";
+import { usage } from "../../base/failure.ts";
+import { type CanaryPlan, runCanary } from "../../canary/canary.ts";
+import { severalServers } from "../../canary/several-servers.ts";
+import { AdminClient } from "../../client/admin-client.ts";
+import {
+  type AddCommand,
+  clientOf,
+  contextOf,
+  examples,
+  type ServerOptions,
+  type Surroundings,
+  withServer,
+} from "../../client/command-context.ts";
+import { ServerClient } from "../../client/server-client.ts";
+
+interface UpgradeOptions extends ServerOptions {
+  readonly admin?: string;
+  readonly rollback?: true;
+  readonly canary?: true;
+  readonly alsoServer?: readonly string[];
+  readonly hosts?: string;
+  readonly percent: string;
+  readonly batchPercent: string;
+  readonly observe: string;
+  readonly maxErrorIncrease: string;
+  readonly minCalls: string;
+  readonly onlyCanaries?: true;
+  readonly dryRun?: true;
+}
+
+/** Shorter observations see no traffic of the new build, because agents report every 5 s. */
+const OBSERVE_MIN_MS = 20_000;
+const OBSERVE_MAX_MS = 86_400_000;
+const LOCAL_OPTIONS = ["admin", "rollback"];
+
+export const addUpgrade: AddCommand = (program, around) => {
+  const command: Command = program
+    .command("upgrade")
+    .summary("upgrade this host's agent in place, or the fleet with --canary")
+    .description(
+      "Makes this host's agent start the executable that now lies where its own was started from, with the options it was started with, and hand its listening sockets and TCP connections to it. Connections that cannot move, such as gRPC streams, stay in the old process, which ends with the last of them. If the new one does not serve, the old one goes on.",
+    )
+    .option("--admin <path>", `the agent's admin socket (default: ${ADMIN_SOCKET})`)
+    .option("--rollback", "start the previous build, which the package keeps")
+    .option(
+      "--canary",
+      "upgrade the fleet to its installed packages in waves; revert if errors rise",
+    )
+    .option("--hosts <names>", "the canaries, separated by commas (default: the busiest hosts)")
+    .option("--percent <number>", "share of the hosts that are canaries", "10")
+    .option("--batch-percent <number>", "share of the hosts in each later wave", "25")
+    .option("--observe <duration>", "how long each wave is observed", "2m")
+    .option("--max-error-increase <points>", "percentage points that an error rate may rise", "1")
+    .option("--min-calls <number>", "calls that the canaries must carry", "100")
+    .option(
+      "--also-server <url>",
+      "a further config server of this mesh; may be repeated",
+      (url: string, before: readonly string[] = []) => [...before, url],
+    )
+    .option("--only-canaries", "stop after the first wave")
+    .option("--dry-run", "print the waves and change nothing")
+    .action((options: UpgradeOptions) => {
+      refuseMixed(command, options.canary === true);
+      if (options.canary !== true) return upgradeHere(around, options);
+      const plan = planOf(options);
+      const own = clientOf(around, options);
+      // Servers of one mesh share the CA and the operators' tokens.
+      const others = (options.alsoServer ?? []).map(
+        (server) => new ServerClient({ ...contextOf(around, options), server }),
+      );
+      const client = others.length === 0 ? own : severalServers([own, ...others]);
+      return runCanary(plan, { terminal: around.terminal, client });
+    });
+  withServer(command);
+  examples(
+    command,
+    "meshctl upgrade",
+    "meshctl upgrade --rollback",
+    "meshctl upgrade --canary",
+    "meshctl upgrade --canary --hosts web-1,db-2 --observe 10m",
+  );
+};
+
+/** An option that is ignored could upgrade a host that the operator wanted to leave alone. */
+function refuseMixed(command: Command, isCanary: boolean): void {
+  for (const option of command.options) {
+    const name = option.attributeName();
+    if (command.getOptionValueSource(name) !== "cli") continue;
+    if (LOCAL_OPTIONS.includes(name) === isCanary)
+      throw usage(`${option.long} ${isCanary ? "cannot be used with" : "needs"} --canary`);
+  }
+  if (["hosts", "percent"].every((name) => command.getOptionValueSource(name) === "cli"))
+    throw usage("--hosts cannot be used with --percent");
+}
+
+async function upgradeHere({ terminal }: Surroundings, options: UpgradeOptions): Promise<void> {
+  const agent = new AdminClient(options.admin);
+  const before = await agent.status();
+  await (options.rollback === true ? agent.rollBack() : agent.upgrade());
+  const after = await agent.status();
+  terminal.out(
+    `${after.host}: agent ${versionOf(before)} (pid ${before.pid}) -> ${versionOf(after)} (pid ${after.pid}); ${before.openConnections} open connections move to the new process or stay in the old one`,
+  );
+}
+
+const versionOf = ({ builds, agentVersion }: AgentStatus): string =>
+  builds?.running ?? agentVersion;
+
+function planOf(options: UpgradeOptions): CanaryPlan {
+  const observe = parseDuration(options.observe);
+  if (!observe.ok || observe.value < OBSERVE_MIN_MS || observe.value > OBSERVE_MAX_MS)
+    throw usage(`--observe ${options.observe}: give a duration from 20s to 24h`);
+  const canaries = options.hosts?.split(",").map((name) => name.trim());
+  if (canaries?.includes("")) throw usage("--hosts: give host names, separated by commas");
+  return {
+    canaries,
+    canaryPercent: numberOf("--percent", options.percent, 0.01, 100),
+    batchPercent: numberOf("--batch-percent", options.batchPercent, 0.01, 100),
+    observeMs: observe.value,
+    increasePercentMax: numberOf("--max-error-increase", options.maxErrorIncrease, 0, 100),
+    callsMin: numberOf("--min-calls", options.minCalls, 0, 1e9),
+    stopsAfterCanaries: options.onlyCanaries === true,
+    isDryRun: options.dryRun === true,
+  };
+}
+
+function numberOf(option: string, text: string, least: number, most: number): number {
+  const value = /^[0-9]+(?:\.[0-9]+)?$/.test(text) ? Number(text) : Number.NaN;
+  if (value >= least && value <= most) return value;
+  throw usage(`${option} ${text}: give a number from ${least} to ${most}`);
+}

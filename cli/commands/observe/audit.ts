@@ -1,0 +1,84 @@
+import { InvalidArgumentError } from "commander";
+import { type FieldChange, isWanted } from "../../../agent/api/operator/audit.ts";
+import { parseDuration } from "../../../agent/api/schema/duration.ts";
+import { usage } from "../../base/failure.ts";
+import {
+  type AddCommand,
+  clientOf,
+  examples,
+  type OutputOptions,
+  type ServerOptions,
+  type Surroundings,
+  withOutput,
+  withServer,
+} from "../../client/command-context.ts";
+import { print } from "../../output/output.ts";
+import { addAuditExport } from "./audit-export.ts";
+
+/** The server answers no more at once. */
+const LIMIT_MAX = 1_000;
+
+interface AuditOptions extends OutputOptions, ServerOptions {
+  readonly limit: number;
+  readonly who?: string;
+  readonly match?: string;
+  readonly since?: string;
+  readonly changes?: true;
+}
+
+export const addAudit: AddCommand = (program, around) => {
+  const command = program
+    .command("audit")
+    .summary("who changed what in the mesh, newest first")
+    .enablePositionalOptions()
+    .option("--limit <count>", "how many records, 1,000 at most", parseLimit, 50)
+    .option("--who <operator>", "only this operator's records")
+    .option("--match <text>", "only records that contain this text, such as `shop/`")
+    .option("--since <time>", "only records since then: 90m, 24h, or 2026-01-31T12:00Z")
+    .option("--changes", "show the changed fields below each resource")
+    .action((options: AuditOptions) => audit(around, options));
+  addAuditExport(command, around);
+  withServer(withOutput(command));
+  examples(
+    command,
+    "meshctl audit",
+    "meshctl audit --match shop/ --since 24h --changes",
+    "meshctl audit export > audit.jsonl",
+  );
+};
+
+function parseSince(text: string, nowMs: number): number {
+  const ago = parseDuration(text);
+  const ms = ago.ok ? nowMs - ago.value : /^\d{4}-/.test(text) ? Date.parse(text) : Number.NaN;
+  if (Number.isNaN(ms))
+    throw usage("--since must be a duration such as 24h, or a time such as 2026-01-31T12:00Z");
+  return Math.max(0, Math.floor(ms));
+}
+
+function parseLimit(text: string): number {
+  const limit = Number(text);
+  if (/^\d+$/.test(text) && limit >= 1 && limit <= LIMIT_MAX) return limit;
+  throw new InvalidArgumentError(`It takes a whole number from 1 to ${LIMIT_MAX}.`);
+}
+
+async function audit(around: Surroundings, options: AuditOptions): Promise<void> {
+  const { who, match: text, since } = options;
+  const sinceMs = since === undefined ? undefined : parseSince(since, around.terminal.nowMs());
+  const filter = { who, text, sinceMs };
+  const answer = await clientOf(around, options).audit(options.limit, filter);
+  // An older server ignores the filter.
+  const records = answer.records.filter((record) => isWanted(record, filter));
+  await print(around.terminal, options.output, records, () => ({
+    columns: ["time", "version", "who", "what"],
+    rows: records.flatMap(({ atMs, version, who, what, changes = [] }) => [
+      [new Date(atMs).toISOString().slice(0, 19), String(version), who, what],
+      ...(options.changes === true ? changes.map((one) => ["", "", "", changeText(one)]) : []),
+    ]),
+    empty: (who ?? text ?? since) === undefined ? "nothing was changed yet" : "no record matches",
+  }));
+}
+
+const changeText = ({ path, before, after }: FieldChange): string =>
+  (before ?? after) === undefined
+    ? `  ${path}`
+    : `  ${path}: ${before ?? "(none)"} -> ${after ?? "(none)"}`;

@@ -1,0 +1,72 @@
+import { CommandFailure } from "../../base/failure.ts";
+import {
+  type AddCommand,
+  clientOf,
+  contextOf,
+  examples,
+  type OutputOptions,
+  type ServerOptions,
+  type Surroundings,
+  withOutput,
+  withServer,
+} from "../../client/command-context.ts";
+import { caSha256Of } from "../../client/contexts.ts";
+import { print } from "../../output/output.ts";
+
+interface DashboardOptions extends OutputOptions, ServerOptions {
+  readonly token?: true;
+  readonly ca?: true;
+}
+
+export const addDashboard: AddCommand = (program, around) => {
+  const command = program
+    .command("dashboard")
+    .summary("where the server's page is, and how to log in")
+    .description(
+      "Asks the server for its page and shows its address, and how a browser comes to trust it: its certificate is of the mesh's own CA, so import that once (--ca), or compare its SHA-256 with what the browser shows.",
+    )
+    .option("--token", "print this context's operator token, to paste into the page")
+    .option("--ca", "print the CA's certificate, to import into a browser")
+    .action((options: DashboardOptions) => dashboard(around, options));
+  withServer(withOutput(command));
+  examples(
+    command,
+    "meshctl dashboard",
+    "meshctl dashboard --token",
+    "meshctl dashboard --ca > mesh-ca.pem",
+  );
+};
+
+async function dashboard(around: Surroundings, options: DashboardOptions): Promise<void> {
+  const { terminal } = around;
+  const context = contextOf(around, options);
+  const { token, caPem } = context;
+  if (options.token === true) {
+    await refuseSession(around, options);
+    terminal.out(token);
+  }
+  if (options.ca === true) terminal.out(caPem.trimEnd());
+  if (options.token === true || options.ca === true) return;
+  const url = await clientOf(around, options).dashboard();
+  const caSha256 = caSha256Of(context);
+  await print(terminal, options.output, { url, caSha256 }, () => ({
+    columns: [],
+    rows: [
+      ["dashboard", url],
+      ["CA SHA-256", caSha256],
+      ["log in", "at your OpenID provider, or with an operator token: meshctl dashboard --token"],
+      ["trust it", "meshctl dashboard --ca > mesh-ca.pem, and import that into the browser"],
+    ],
+    empty: "",
+  }));
+}
+
+/** The page rejects the session of a person's CLI, which may change the mesh and must stay out of browsers. */
+async function refuseSession(around: Surroundings, options: DashboardOptions): Promise<void> {
+  const { operator, subjects } = await clientOf(around, options).login();
+  if (subjects === undefined) return;
+  throw new CommandFailure(
+    `${operator} logged in at the OpenID provider and has no operator token`,
+    "open the page that `meshctl dashboard` names, and press the provider's button",
+  );
+}

@@ -1,0 +1,214 @@
+import type {
+  HostStatus,
+  MeshStatus,
+  SourceStatus,
+} from "../../../agent/api/operator/operator-api.ts";
+import type { AgentStatus } from "../../../agent/api/session/admin.ts";
+import { ADMIN_SOCKET } from "../../../agent/api/session/admin.ts";
+import { EXIT_FAILED } from "../../base/failure.ts";
+import { AdminClient } from "../../client/admin-client.ts";
+import {
+  type AddCommand,
+  clientOf,
+  examples,
+  type OutputOptions,
+  type ServerOptions,
+  type Surroundings,
+  withOutput,
+  withServer,
+} from "../../client/command-context.ts";
+import {
+  clean,
+  clockWords,
+  print,
+  shortDuration,
+  type Table,
+  tableText,
+} from "../../output/output.ts";
+
+interface StatusOptions extends OutputOptions, ServerOptions {
+  readonly agent?: true;
+  readonly admin?: string;
+}
+
+export const addStatus: AddCommand = (program, around) => {
+  const command = program
+    .command("status")
+    .summary("who is in the mesh and runs what")
+    .description(
+      "Shows every host, whether it is connected and whether it runs the latest version, and resources that its agent cannot enforce as they are and so refuses more by (CLOSED); exit code 1 if a connected agent refused it. Below the hosts: each source (Mesos, Nomad, Kubernetes, Consul, file) and its state. With --agent: the agent of this host, also when the server is away.",
+    )
+    .option("--agent", "ask this host's agent instead of the config server")
+    .option("--admin <path>", `its admin socket (default: ${ADMIN_SOCKET})`)
+    .action((options: StatusOptions) =>
+      options.agent === true || options.admin !== undefined
+        ? agentStatus(around, options)
+        : meshStatus(around, options),
+    );
+  withServer(withOutput(command));
+  examples(command, "meshctl status", "meshctl status -o json", "meshctl status --agent");
+};
+
+async function meshStatus(around: Surroundings, options: StatusOptions): Promise<void> {
+  const status = await clientOf(around, options).status();
+  const nowMs = around.terminal.nowMs();
+  if (status.hosts.some((h) => h.isConnected && h.nack !== undefined))
+    around.setExitCode(EXIT_FAILED);
+  for (const { name, notAfterMs } of status.credentialsEnding ?? []) {
+    const until = notAfterMs > nowMs ? `ends in ${shortDuration(notAfterMs - nowMs)}` : "has ended";
+    around.terminal.err(
+      `warning: the certificate of secret ${name} ${until}: \`meshctl secret create ${name} --cert FILE --key FILE\` replaces it`,
+    );
+  }
+  for (const text of status.groupWarnings ?? []) around.terminal.err(`warning: ${clean(text)}`);
+  const isTroubled = status.hosts.some((host) => troublesOf(host, nowMs).length > 0);
+  await print(around.terminal, options.output, status, () => ({
+    columns: [
+      ...["host", "address", "connected", "agent", "version", "certificate"],
+      ...(isTroubled ? ["trouble"] : []),
+    ],
+    rows: status.hosts.map((host) => [
+      host.name,
+      host.address ?? "-",
+      host.isConnected ? "yes" : "no",
+      host.agentVersion ?? "-",
+      versionOf(host, status),
+      host.certificateExpiresAtMs === undefined ? "-" : expiry(host.certificateExpiresAtMs - nowMs),
+      ...(isTroubled ? [troublesOf(host, nowMs).join("; ") || "-"] : []),
+    ]),
+    empty: "no host has joined yet; `meshctl token create --host NAME` invites one",
+  }));
+  if (options.output === "table") await printSources(around, status, nowMs);
+}
+
+async function printSources(
+  { terminal }: Surroundings,
+  { sources = [], taskWarnings = [] }: MeshStatus,
+  nowMs: number,
+): Promise<void> {
+  const stateOf = ({ state, sinceMs }: SourceStatus): string => {
+    const word = state === "following" ? state : state.toUpperCase();
+    return sinceMs === undefined ? word : `${word} for ${shortDuration(nowMs - sinceMs)}`;
+  };
+  const rows = sources.map((one) => [
+    ...[one.name, one.type ?? "-", stateOf(one)],
+    ...[one.services, one.endpoints, one.tasks].map(String),
+  ]);
+  const columns = ["source", "type", "state", "services", "endpoints", "tasks"];
+  if (rows.length > 0)
+    terminal.out(`\n${await tableText({ columns, rows, empty: "" }, terminal.isColour)}`);
+  for (const { name, problem, next, notes } of sources) {
+    const trouble = problem === undefined ? [] : [[problem, next ?? []].flat().join("; next: ")];
+    for (const line of [...trouble, ...notes]) terminal.out(clean(`source ${name}: ${line}`));
+  }
+  for (const { document, reason } of taskWarnings) terminal.out(clean(`${document}: ${reason}`));
+}
+
+function buildRows({ builds }: AgentStatus): [string, string][] {
+  if (builds === undefined) return [];
+  const { running, installed, previous, trialSecondsLeft } = builds;
+  const parts = [
+    trialSecondsLeft === undefined ? running : `${running} on trial for ${trialSecondsLeft} s`,
+    ...(installed === running ? [] : [`installed: ${installed}`]),
+    ...(previous === undefined ? [] : [`previous: ${previous}`]),
+  ];
+  return [["build", parts.join(", ")]];
+}
+
+function troublesOf({ copies = [], restless, clockAheadMs }: HostStatus, nowMs: number): string[] {
+  const ago = (sinceMs: number): string => `for ${shortDuration(nowMs - sinceMs)}`;
+  return [
+    ...copies.map(
+      ({ address, sinceMs }) =>
+        `a copy of this machine at ${address} is refused ${ago(sinceMs)}: \`meshctl join\` there, with a token of its own`,
+    ),
+    ...(restless === undefined
+      ? []
+      : [
+          `keeps changing its address ${ago(restless.sinceMs)}, last seen at ${restless.address}: this one is kept`,
+        ]),
+    ...(clockAheadMs === undefined ? [] : [`gets no traffic: ${clockWords(clockAheadMs)}`]),
+  ];
+}
+
+const expiry = (leftMs: number): string =>
+  leftMs > 0 ? `${shortDuration(leftMs)} left` : "EXPIRED";
+
+function versionOf(host: HostStatus, status: MeshStatus): string {
+  const closed = (host.closed ?? []).map(
+    ({ document, unknown }) => `${document} (${unknown.join(", ")})`,
+  );
+  const version = runningVersion(host, status);
+  return closed.length === 0 ? version : `${version}, CLOSED: ${closed.join("; ")}`;
+}
+
+function runningVersion({ ackedVersion, nack }: HostStatus, { version }: MeshStatus): string {
+  if (nack !== undefined)
+    return `${ackedVersion ?? "none"}, REFUSED ${nack.version}: ${nack.reasons.join("; ")}`;
+  if (ackedVersion === undefined) return "none";
+  return ackedVersion >= version ? String(ackedVersion) : `${ackedVersion}, behind ${version}`;
+}
+
+async function agentStatus(around: Surroundings, options: StatusOptions): Promise<void> {
+  const status = await new AdminClient(options.admin).status();
+  const { problems, troubles = [] } = status;
+  if (problems.length + troubles.length > 0) around.setExitCode(EXIT_FAILED);
+  await print(around.terminal, options.output, status, () => agentTable(status));
+}
+
+function agentTable(status: AgentStatus): Table {
+  const { server, redirect } = status;
+  const rows: [string, string][] = [
+    ["host", status.host],
+    [
+      "agent",
+      `${status.agentVersion}, pid ${status.pid}, up ${shortDuration(status.uptimeSeconds * 1000)}`,
+    ],
+    ...buildRows(status),
+    ...(status.oldProcesses ?? []).map((old): [string, string] => [
+      "old process",
+      `${old.build}, pid ${old.pid}, replaced ${shortDuration(old.replacedSeconds * 1000)} ago, ${old.connections} open connections, ${Math.round(old.residentBytes / 2 ** 20)} MiB`,
+    ]),
+    [
+      "configuration",
+      status.version === undefined
+        ? "none yet"
+        : `version ${status.version} (epoch ${status.epoch}), from ${status.snapshotFrom ?? "nowhere"}`,
+    ],
+    [
+      "server",
+      `${server.url} ${server.isConnected ? "connected" : `NOT connected: ${server.lastError ?? "trying"}`}`,
+    ],
+    [
+      "traffic",
+      `${status.openConnections} open connections, ${threadsOf(status)}, by ${status.io}`,
+    ],
+    [
+      "redirect",
+      `${redirect.mode} by ${redirect.backend}, ${redirect.isApplied ? "applied" : "NOT applied"}${redirect.problem === undefined ? "" : `: ${redirect.problem}`}`,
+    ],
+    ...guardRow(redirect.refused ?? 0),
+    ...(redirect.missing ?? []).map((one): [string, string] => ["MISSING", one]),
+    ...(redirect.conflicts ?? []).map((one): [string, string] => ["PROBLEM", one]),
+    ...status.problems.map((problem): [string, string] => ["PROBLEM", problem]),
+    ...(status.closed ?? []).map(({ document, unknown }): [string, string] => [
+      "CLOSED",
+      `${document} refuses more than it says: this agent does not know ${unknown.join(", ")}; upgrade it`,
+    ]),
+    ...(status.troubles ?? []).flatMap(({ found, next }): [string, string][] => [
+      ["PROBLEM", found],
+      ["next", next],
+    ]),
+  ];
+  return { columns: [], rows, empty: "" };
+}
+
+function threadsOf({ workers, workersMax = workers }: AgentStatus): string {
+  const now = `${workers} ${workers === 1 ? "thread" : "threads"}`;
+  return workersMax > workers ? `${now} (up to ${workersMax} under load)` : now;
+}
+
+const guardRow = (refused: number): [string, string][] =>
+  refused === 0
+    ? []
+    : [["guard", `refused ${refused} plaintext connections that were not redirected`]];

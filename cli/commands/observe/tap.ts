@@ -1,0 +1,209 @@
+// `meshctl tap` and `meshctl logs`: the calls of one service, from all hosts. Calls go to standard output, and notes to standard error.
+import { type Command, Option } from "commander";
+import { parseDuration } from "../../../agent/api/schema/duration.ts";
+import { TAIL_MAX, WATCH_RATE_MAX, type WatchKind } from "../../../agent/api/session/watches.ts";
+import type { AccessRecord } from "../../../agent/base/format/logged-call.ts";
+import { EXIT_FAILED, usage } from "../../base/failure.ts";
+import {
+  type AddCommand,
+  clientOf,
+  contextOf,
+  examples,
+  type ServerOptions,
+  type Surroundings,
+  withServer,
+} from "../../client/command-context.ts";
+import { WatchRounds } from "../../client/watch-rounds.ts";
+import { clean, jsonText } from "../../output/output.ts";
+
+interface WatchOptions extends ServerOptions {
+  readonly output: "text" | "json";
+  readonly outbound?: true;
+  readonly callers?: true;
+  readonly status?: readonly string[];
+  readonly failed?: true;
+  readonly minDuration?: number;
+  readonly from?: string;
+  readonly method?: string;
+  readonly path?: string;
+  readonly rate: number;
+  readonly count?: number;
+  readonly for?: number;
+  readonly follow?: true;
+  readonly tail?: number;
+}
+
+const POLL_MS = 500;
+const NEEDS = "Needs the role tap:NAMESPACE or admin, and leaves a record in the audit.";
+
+export const addTap: AddCommand = (program, around) => {
+  const command = program
+    .command("tap")
+    .summary("show a service's calls live, from all hosts")
+    .description(
+      `Prints each request or connection when it ends: time, host, both identities, method, path without query, status and duration. It needs no access log. ${NEEDS}`,
+    )
+    .action((target: string, options: WatchOptions) =>
+      watch(around, "tap", target, { ...options, follow: true }),
+    );
+  examples(
+    withFilters(command),
+    "meshctl tap reviews",
+    "meshctl tap reviews --status 5xx --from productpage",
+    "meshctl tap reviews --callers --failed -o json --count 10",
+  );
+};
+
+export const addLogs: AddCommand = (program, around) => {
+  const command = program
+    .command("logs")
+    .summary("show a service's access log, from all hosts")
+    .description(
+      `Prints the last calls that the agents wrote to an access log, and with -f those that follow. Without -f, exit code 1 if a host is not covered. ${NEEDS}`,
+    )
+    .option("-f, --follow", "keep printing new lines")
+    .option(
+      "--tail <count>",
+      `earlier lines from each host, 0 to ${TAIL_MAX}`,
+      whole(0, TAIL_MAX),
+      20,
+    )
+    .action((target: string, options: WatchOptions) => watch(around, "logs", target, options));
+  examples(
+    withFilters(command),
+    "meshctl logs reviews",
+    "meshctl logs reviews -f --min-duration 500ms -o json",
+  );
+};
+
+const withFilters = (command: Command): Command =>
+  withServer(command)
+    .argument("<service>", "a service or a workload")
+    .addOption(
+      new Option(
+        "--outbound",
+        "the calls that it makes (default: the calls that it receives)",
+      ).conflicts("callers"),
+    )
+    .option(
+      "--callers",
+      "the calls to it as all callers' agents see them, also those that never arrive",
+    )
+    .option("--status <codes>", "only these, such as 503 or 4xx,5xx", statuses)
+    .option("--failed", "only calls with a status from 400, a response flag or a gRPC error")
+    .option("--min-duration <time>", "only calls that took this long, such as 250ms", time)
+    .option(
+      "--from <caller>",
+      "only from this workload, service, SPIFFE ID or host, or `plaintext`",
+    )
+    .option("--method <method>", "only this method", (text) => text.toUpperCase())
+    .option("--path <prefix>", "only paths that begin like this")
+    .option(
+      "--rate <count>",
+      `calls a second from each host, at most ${WATCH_RATE_MAX}`,
+      whole(1, WATCH_RATE_MAX),
+      100,
+    )
+    .option("--count <count>", "end after this many calls", whole(1, 2 ** 31))
+    .option("--for <time>", "end after this time, such as 30s", time)
+    .addOption(
+      new Option("-o, --output <format>", "json: one object a line")
+        .choices(["text", "json"])
+        .default("text"),
+    );
+
+const whole = (min: number, max: number) => (text: string) => {
+  if (/^[0-9]+$/.test(text) && Number(text) >= min && Number(text) <= max) return Number(text);
+  throw usage(`${JSON.stringify(text)} must be a whole number from ${min} to ${max}`);
+};
+
+function time(text: string): number {
+  const ms = parseDuration(text);
+  if (ms.ok && ms.value > 0) return ms.value;
+  throw usage(`${JSON.stringify(text)} ${ms.ok ? "must be at least 1ms" : ms.error}`);
+}
+
+function statuses(text: string, before: readonly string[] = []): string[] {
+  const codes = text.toLowerCase().split(",");
+  if (codes.every((code) => /^[1-5](?:[0-9]{2}|xx)$/.test(code))) return [...before, ...codes];
+  throw usage(`${JSON.stringify(text)} must be statuses such as 503 or 4xx,5xx`);
+}
+
+async function watch(
+  around: Surroundings,
+  kind: WatchKind,
+  target: string,
+  options: WatchOptions,
+): Promise<void> {
+  const { terminal } = around;
+  const { rate, tail = 0, from, method } = options;
+  const rounds = new WatchRounds(
+    contextOf(around, options),
+    {
+      ...{ kind, target, rate, tail, from, method },
+      side: options.callers ? "callers" : options.outbound && "outbound",
+      statuses: options.status,
+      isFailed: options.failed,
+      minDurationMs: options.minDuration,
+      pathPrefix: options.path,
+    },
+    () => terminal.nowMs(),
+  );
+  const started = await rounds.start(clientOf(around, options));
+  for (const warning of started.warnings ?? []) terminal.err(clean(`warning: ${warning}`));
+  const calls = { inbound: "calls to", outbound: "calls from", callers: "callers' calls to" };
+  terminal.err(clean(`${calls[started.side]} ${started.target}; each appears when it ends`));
+  await print(around, rounds, options);
+}
+
+async function print(
+  around: Surroundings,
+  rounds: WatchRounds,
+  options: WatchOptions,
+): Promise<void> {
+  const { terminal } = around;
+  const lineOf = options.output === "json" ? jsonText : textOf;
+  const untilMs = terminal.nowMs() + (options.for ?? Number.POSITIVE_INFINITY);
+  for (let left = options.count ?? Number.POSITIVE_INFINITY; ; await terminal.sleep(POLL_MS)) {
+    const round = await rounds.next();
+    for (const note of round.notes) terminal.err(clean(note));
+    const shown = round.calls.slice(0, left);
+    for (const call of shown) terminal.out(lineOf(call));
+    left -= shown.length;
+    if (!options.follow && !round.isWhole) around.setExitCode(EXIT_FAILED);
+    if (!options.follow || left === 0 || terminal.isOutClosed || terminal.nowMs() >= untilMs)
+      return;
+  }
+}
+
+/** Each value is one word, so a caller or a host cannot forge a column or steer the terminal. */
+function textOf(call: AccessRecord): string {
+  const word = (...names: readonly string[]): string => {
+    const value = names.map((name) => call[name]).find((one) => one !== undefined && one !== "");
+    return clean(`${value ?? "-"}`).replaceAll(/\s/g, "_");
+  };
+  const identity = (...names: readonly string[]): string =>
+    word(...names).replace(/^spiffe:\/\/[^/]+\/ns\/([^/]+)\/sa\//, "$1/");
+  const extras = Object.entries({
+    flags: "response_flags",
+    grpc: "grpc_status",
+    decision: "decision_id",
+  })
+    .filter(([, name]) => word(name) !== "-")
+    .map(([label, name]) => `${label}=${word(name)}`);
+  return [
+    ...[
+      word("start_time"),
+      word("host"),
+      identity("downstream_peer_identity", "downstream_remote_address"),
+    ],
+    ...["->", identity("upstream_peer_identity", "upstream_host", "service")],
+    ...[
+      word("method", "protocol"),
+      word("path"),
+      word("response_code"),
+      `${word("duration")}ms`,
+      ...extras,
+    ],
+  ].join(" ");
+}

@@ -1,0 +1,115 @@
+import type { Command } from "commander";
+import type { ApplyResponse } from "../../../agent/api/operator/operator-api.ts";
+import { parseDuration } from "../../../agent/api/schema/duration.ts";
+import { usage } from "../../base/failure.ts";
+import {
+  type AddCommand,
+  clientOf,
+  examples,
+  type FileOptions,
+  type OutputOptions,
+  type ServerOptions,
+  type Surroundings,
+  withFiles,
+  withOutput,
+  withServer,
+} from "../../client/command-context.ts";
+import { Refusal, type ServerClient } from "../../client/server-client.ts";
+import { waitForAgents } from "../../client/wait-for-agents.ts";
+import { print } from "../../output/output.ts";
+import { readValidFiles, tellProblems } from "../resource-files.ts";
+
+const DEFAULT_WAIT_MS = 30_000;
+
+type ApplyOptions = ChangeOptions & FileOptions;
+export interface ChangeOptions extends OutputOptions, ServerOptions {
+  readonly dryRun?: true;
+  readonly force?: true;
+  /** True: with the default bound. */
+  readonly wait?: number | true;
+}
+
+export const addApply: AddCommand = (program, around) => {
+  const command = program
+    .command("apply")
+    .summary("create or change resources")
+    .description(
+      "Creates or changes resources from files, all of them or none. What is wrong is told with file and line before anything is sent.",
+    )
+    .action((options: ApplyOptions) => apply(around, options));
+  withServer(withOutput(withFiles(withChangeOptions(command))));
+  examples(
+    command,
+    "meshctl apply -f canary.yaml --wait",
+    "meshctl apply -f mesh/ --dry-run",
+    "cat policy.yaml | meshctl apply -f -",
+  );
+};
+
+export const withChangeOptions = (command: Command): Command =>
+  command
+    .option(
+      "--dry-run",
+      "let the server check everything and tell what would change; store nothing",
+    )
+    .option(
+      "--force",
+      "store it although a writer's resource would exceed its role, or connected agents cannot enforce all of it and will refuse more",
+    )
+    .option(
+      "--wait [duration]",
+      "return when all connected agents run it (default bound: 30s)",
+      parseWait,
+    );
+
+function parseWait(text: string): number {
+  const parsed = parseDuration(text);
+  if (!parsed.ok) throw usage(`--wait ${parsed.error}`);
+  return parsed.value;
+}
+
+async function apply(around: Surroundings, options: ApplyOptions): Promise<void> {
+  const { terminal } = around;
+  const { resources, locate } = await readValidFiles(options.filename, terminal);
+  const client = clientOf(around, options);
+  const isDryRun = options.dryRun === true;
+  const isForced = options.force === true;
+  const applied = await client.apply(resources, { isDryRun, isForced }).catch((error: unknown) => {
+    throw error instanceof Refusal ? error.located(locate) : error;
+  });
+  await tellProblems(applied.warnings.map(locate), terminal);
+  await showApplied(around, client, applied, options);
+}
+
+/** Prints the results, and waits for the agents if `--wait` is given. */
+export async function showApplied(
+  { terminal }: Surroundings,
+  client: ServerClient,
+  applied: ApplyResponse,
+  options: ChangeOptions,
+): Promise<void> {
+  const isDryRun = options.dryRun === true;
+  await print(terminal, options.output, applied, () => tableOf(applied, isDryRun));
+  if (isDryRun || options.wait === undefined) return;
+  const timeoutMs = options.wait === true ? DEFAULT_WAIT_MS : options.wait;
+  const { agents, tookMs, away } = await waitForAgents(
+    client,
+    applied.version,
+    timeoutMs,
+    terminal,
+  );
+  terminal.err(
+    `${agents} connected ${agents === 1 ? "agent runs" : "agents run"} version ${applied.version} after ${tookMs} ms`,
+  );
+  if (away.length > 0)
+    terminal.err(`not connected, they get it when they are back: ${away.join(", ")}`);
+}
+
+const tableOf = ({ results }: ApplyResponse, isDryRun: boolean) => ({
+  columns: ["kind", "namespace", "name", "change"],
+  rows: results.map(({ ref, change }) => {
+    const [, kind = "", namespace = "", name = ""] = ref.split("/");
+    return [kind, namespace, name, isDryRun ? `${change} (dry run)` : change];
+  }),
+  empty: "nothing to do",
+});

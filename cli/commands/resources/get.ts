@@ -1,0 +1,108 @@
+import { KINDS, type Kind, kindOf, typeOf } from "../../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../../agent/api/session/session.ts";
+import { summaryOf } from "../../../agent/api/summary.ts";
+import { CommandFailure, usage } from "../../base/failure.ts";
+import {
+  type AddCommand,
+  clientOf,
+  examples,
+  type OutputOptions,
+  type ServerOptions,
+  type Surroundings,
+  withOutput,
+  withServer,
+} from "../../client/command-context.ts";
+import type { ResourceFilter } from "../../client/server-client.ts";
+import { print, yamlText } from "../../output/output.ts";
+import { parseTarget } from "../kinds.ts";
+
+interface GetOptions extends OutputOptions, ServerOptions {
+  readonly namespace?: string;
+}
+
+export const addGet: AddCommand = (program, around) => {
+  const command = program
+    .command("get")
+    .summary("show resources as they are stored")
+    .description(
+      "Shows resources. KIND is `all`, a kind, its plural or short form: " +
+        `${Object.entries(KINDS)
+          .map(
+            ([
+              kind,
+              {
+                shortNames: [short],
+              },
+            ]) => (short === undefined ? kind : `${kind} (${short})`),
+          )
+          .join(", ")}.`,
+    )
+    .argument("<kind>", "KIND, KIND/NAME or all")
+    .argument("[name]", "only the one of that name")
+    .option("-n, --namespace <name>", "only of this namespace (default: all)")
+    .action((kind: string, name: string | undefined, options: GetOptions) =>
+      get(around, kind, name, options),
+    );
+  withServer(withOutput(command));
+  examples(
+    command,
+    "meshctl get all",
+    "meshctl get vs",
+    "meshctl get virtualservice reviews -o yaml > reviews.yaml",
+  );
+};
+
+async function get(
+  around: Surroundings,
+  first: string,
+  second: string | undefined,
+  options: GetOptions,
+): Promise<void> {
+  const { only, ...filter } = filterOf(first, second, options);
+  const { resources: found } = await clientOf(around, options).list(filter);
+  const resources = found.filter((doc) => only === undefined || kindOf(doc) === only);
+  const { name } = filter;
+  if (name !== undefined && resources.length === 0)
+    throw new CommandFailure(
+      `there is no ${first.split("/")[0]} ${name}${options.namespace ? ` in ${options.namespace}` : ""}`,
+      "`meshctl get all` shows what there is",
+    );
+  // One by name is printed as itself; several in a form that `apply` takes back.
+  if (options.output === "yaml") {
+    const texts = await Promise.all(resources.map((doc) => yamlText(doc)));
+    if (texts.length > 0) around.terminal.out(texts.join("---\n").trimEnd());
+    return;
+  }
+  const value =
+    name !== undefined && resources.length === 1
+      ? resources[0]
+      : { apiVersion: "v1", kind: "List", items: resources };
+  await print(around.terminal, options.output, value, () => tableOf(resources));
+}
+
+function filterOf(
+  first: string,
+  second: string | undefined,
+  { namespace }: GetOptions,
+): ResourceFilter & { readonly only?: Kind } {
+  const where = namespace === undefined ? {} : { namespace };
+  if (first === "all") {
+    if (second !== undefined) throw usage("give a KIND with a name");
+    return where;
+  }
+  const { kind, name } = parseTarget(first, second);
+  // Two groups have a kind of one name, and the server tells both.
+  const wanted = { kind: typeOf(kind).kind, only: kind };
+  return { ...wanted, ...where, ...(name === undefined ? {} : { name }) };
+}
+
+const tableOf = (resources: readonly ResourceDocument[]) => ({
+  columns: ["kind", "namespace", "name", "what"],
+  rows: resources.map((doc) => [
+    doc.kind,
+    doc.metadata.namespace,
+    doc.metadata.name,
+    summaryOf(doc),
+  ]),
+  empty: "no resources",
+});

@@ -1,0 +1,125 @@
+import { Option } from "commander";
+import { EXIT_FAILED, usage } from "../../base/failure.ts";
+import {
+  type AddCommand,
+  clientOf,
+  examples,
+  type FileOptions,
+  type ServerOptions,
+  type Surroundings,
+  withFiles,
+  withServer,
+} from "../../client/command-context.ts";
+import type { ConsulInput, Verdict } from "../../import/consul/input.ts";
+import { changesTraffic, inOrder } from "../../import/consul/losses.ts";
+import type { ImportOptions } from "../../import/draft.ts";
+import { jsonText } from "../../output/output.ts";
+
+interface Given extends FileOptions, ServerOptions, Omit<ImportOptions, "renames"> {
+  readonly defaultPolicy?: Verdict;
+  readonly datacenter?: string;
+  readonly rename?: readonly (readonly [string, string])[];
+  readonly server?: true;
+  readonly acceptLosses?: true;
+  readonly output: "yaml" | "json";
+}
+
+const LABEL = /^[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?$/;
+
+export const addImport: AddCommand = (program, around) => {
+  const parent = program.command("import").description("translate another mesh's configuration");
+  const command = parent
+    .command("consul")
+    .summary("translate Consul's config entries and intentions")
+    .description(
+      "Translates Consul's config entries and intentions into resources, and lists every field that is lost. It reads a running Consul (CONSUL_HTTP_ADDR, CONSUL_HTTP_TOKEN, CONSUL_CACERT and the other usual variables), or with -f HCL and JSON files. It changes nothing. It exits with 1 if a loss changes traffic.",
+    )
+    .addOption(
+      new Option(
+        "--default-policy <verdict>",
+        "Consul's verdict for calls that no intention matches; required with -f",
+      ).choices(["allow", "deny"]),
+    )
+    .option("-n, --namespace <name>", "namespace of the resources", namespaceOf, "default")
+    .addOption(
+      new Option("--scope <scope>", "apply the default verdict to the namespace or known services")
+        .choices(["namespace", "services"])
+        .default("namespace"),
+    )
+    .option("--rename <old=new>", "give a service another name; may be repeated", renameOf)
+    .option("--datacenter <name>", "the datacenter to import (default: that of Consul's agent)")
+    .option("--server", "compare the result with the config server's Workloads and resources")
+    .option("--accept-losses", "exit with 0 although losses change traffic")
+    .addOption(
+      new Option("-o, --output <format>", "json adds the losses as data")
+        .choices(["yaml", "json"])
+        .default("yaml"),
+    )
+    .action((given: Given) => importConsul(around, given));
+  withServer(withFiles(command));
+  examples(parent, "meshctl import consul > from-consul.yaml");
+  examples(
+    command,
+    "meshctl import consul --server > from-consul.yaml",
+    "meshctl import consul -f config-entries/ --default-policy deny > from-consul.yaml",
+    "meshctl import consul -o json | jq .losses",
+  );
+};
+
+function namespaceOf(text: string): string {
+  if (!LABEL.test(text)) throw usage("--namespace must be a DNS label in lower case");
+  return text;
+}
+
+function renameOf(text: string, before: Given["rename"] = []): NonNullable<Given["rename"]> {
+  const [, old, name = ""] = /^(.+)=([^=]*)$/.exec(text) ?? [];
+  if (old === undefined || !LABEL.test(name))
+    throw usage("--rename must be OLD=NEW, where NEW is a DNS label in lower case");
+  return [...before, [old, name]];
+}
+
+async function importConsul(around: Surroundings, given: Given): Promise<void> {
+  const { terminal } = around;
+  const input = await readInput(around, given);
+  const [{ translate }, { compareMesh }, { lossLines, yamlOf }] = await Promise.all([
+    import("../../import/translate.ts"),
+    import("../../import/compare-mesh.ts"),
+    import("../../import/write.ts"),
+  ]);
+  const translated = translate(input, { ...given, renames: new Map(given.rename) });
+  const held = given.server && (await clientOf(around, given).list({})).resources;
+  const compared = held === undefined ? [] : compareMesh(translated, held, given.namespace);
+  const losses = inOrder([...translated.losses, ...compared]);
+  const { resources, services } = translated;
+  terminal.out(
+    given.output === "json"
+      ? jsonText({ apiVersion: "v1", kind: "List", items: resources, services, losses }, 2)
+      : yamlOf({ resources, services, losses }, input.defaultVerdict),
+  );
+  for (const line of losses.flatMap(lossLines)) terminal.err(line);
+  const serious = losses.filter(changesTraffic).length;
+  terminal.err(
+    `entries read: ${input.entries.length}, resources written: ${resources.length}, losses that change traffic: ${serious}, notes: ${losses.length - serious}`,
+  );
+  if (serious === 0 || given.acceptLosses) return;
+  terminal.err("review the losses before you apply the result; --accept-losses exits with 0");
+  around.setExitCode(EXIT_FAILED);
+}
+
+async function readInput({ terminal }: Surroundings, given: Given): Promise<ConsulInput> {
+  const { env } = terminal;
+  const { filename, datacenter, defaultPolicy: defaultVerdict } = given;
+  if (filename.length === 0) {
+    const { readConsul } = await import("../../import/read-consul.ts");
+    return readConsul({ env, datacenter, defaultVerdict });
+  }
+  if (defaultVerdict === undefined)
+    throw usage(
+      "config entries do not hold Consul's default policy for intentions",
+      "give --default-policy allow or deny: it is default_intention_policy, else acl.default_policy, and allow without ACLs",
+    );
+  const { readEntryFiles } = await import("../../import/consul/input.ts");
+  const read = await readEntryFiles(filename, () => terminal.readStdin(), defaultVerdict);
+  const { CONSUL_NAMESPACE: namespace, CONSUL_PARTITION: partition } = env;
+  return { ...read, defaultVerdict, datacenter, namespace, partition };
+}

@@ -1,0 +1,106 @@
+import type {
+  RolloutAction,
+  RolloutView,
+  VersionFigures,
+} from "../../../agent/api/ironmesh/rollout-status.ts";
+import { DEFAULT_NAMESPACE } from "../../../agent/api/resource.ts";
+import { versionText } from "../../../agent/api/summary.ts";
+import { CommandFailure } from "../../base/failure.ts";
+import {
+  type AddCommand,
+  clientOf,
+  examples,
+  type OutputOptions,
+  type ServerOptions,
+  type Surroundings,
+  withOutput,
+  withServer,
+} from "../../client/command-context.ts";
+import { print, shortDuration } from "../../output/output.ts";
+
+interface RolloutOptions extends OutputOptions, ServerOptions {
+  readonly namespace?: string;
+}
+
+const VERBS: Readonly<Record<RolloutAction, string>> = {
+  pause: "stay at the share that the new version has",
+  promote: "go to the next step now; also one that was paused or went back",
+  abort: "give all requests back to the old version",
+};
+
+export const addRollout: AddCommand = (program, around) => {
+  const rollout = program
+    .command("rollout")
+    .description("Requests that go over from one version of a service to the next.");
+  const status = rollout
+    .command("status")
+    .summary("how each rollout stands, and how both versions do")
+    .argument("[name]", "only this one")
+    .option("-n, --namespace <name>", "only this namespace (default: all)")
+    .action((name: string | undefined, options: RolloutOptions) => show(around, name, options));
+  withServer(withOutput(status));
+  examples(status, "meshctl rollout status", "meshctl rollout status reviews -o json");
+  for (const action of ["pause", "promote", "abort"] as const) {
+    const command = rollout
+      .command(action)
+      .summary(VERBS[action])
+      .argument("<name>", "of the Rollout")
+      .option("-n, --namespace <name>", "its namespace", DEFAULT_NAMESPACE)
+      .action((name: string, options: RolloutOptions) => steer(around, name, action, options));
+    withServer(withOutput(command));
+    examples(command, `meshctl rollout ${action} reviews`);
+  }
+};
+
+async function show(
+  around: Surroundings,
+  name: string | undefined,
+  options: RolloutOptions,
+): Promise<void> {
+  const { rollouts } = await clientOf(around, options).rollouts();
+  const shown = rollouts.filter((one) => {
+    const [namespace, own] = one.name.split("/");
+    return (options.namespace ?? namespace) === namespace && (name ?? own) === own;
+  });
+  if (name !== undefined && shown.length === 0) {
+    const known = rollouts.map((one) => one.name).join(", ");
+    throw new CommandFailure(`there is no Rollout ${name}; there are ${known || "none"}`);
+  }
+  const nowMs = Date.now();
+  await print(around.terminal, options.output, shown, () => ({
+    columns: ["rollout", "phase", "new gets", "for", "old version", "new version", "why"],
+    rows: shown.map((one) => [
+      one.name,
+      one.phase,
+      `${one.weight} %`,
+      shortDuration(nowMs - one.sinceMs),
+      `${versionText(one.from)}: ${figuresText(one.before)}`,
+      `${versionText(one.to)}: ${figuresText(one.now)}`,
+      whyText(one),
+    ]),
+    empty: "no rollouts: apply a Rollout, see docs/examples/rollout.yaml",
+  }));
+}
+
+const whyText = ({ reason, waitsFor }: RolloutView): string =>
+  waitsFor === undefined ? reason : `waits for ${waitsFor}`;
+
+const figuresText = ({ requests, successRatio = 1, p95Ms = 0 }: VersionFigures): string =>
+  requests === 0
+    ? "no requests"
+    : `${requests} requests, ${Math.floor(successRatio * 10_000) / 100} % good, p95 ${p95Ms} ms`;
+
+async function steer(
+  around: Surroundings,
+  name: string,
+  action: RolloutAction,
+  { namespace = DEFAULT_NAMESPACE, ...options }: RolloutOptions,
+): Promise<void> {
+  const client = clientOf(around, options);
+  const status = await client.steerRollout(namespace, name, { action });
+  await print(around.terminal, options.output, status, () => ({
+    columns: [],
+    rows: [],
+    empty: `${namespace}/${name} is ${status.phase}: ${status.reason}`,
+  }));
+}

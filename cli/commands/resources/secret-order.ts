@@ -1,0 +1,103 @@
+// `meshctl secret order`: the config server gets the certificate itself, and renews it.
+import {
+  type CredentialView,
+  LETS_ENCRYPT,
+  type OrderRequest,
+} from "../../../agent/api/session/credentials.ts";
+import { CommandFailure } from "../../base/failure.ts";
+import {
+  type AddCommand,
+  clientOf,
+  examples,
+  type OutputOptions,
+  type ServerOptions,
+  type Surroundings,
+  withOutput,
+  withServer,
+} from "../../client/command-context.ts";
+import type { ServerClient } from "../../client/server-client.ts";
+import { print } from "../../output/output.ts";
+import { readPart } from "../secret-files.ts";
+
+interface OrderOptions extends OutputOptions, ServerOptions {
+  readonly host?: readonly string[];
+  readonly email?: string;
+  readonly acmeServer?: string;
+  readonly acmeCa?: string;
+  readonly agreeToTerms?: true;
+}
+
+const LOOK_MS = 500;
+const WAIT_MAX_MS = 120_000;
+
+export const addOrder: AddCommand = (secret, around) => {
+  const command = secret
+    .command("order")
+    .summary("let the config server get a certificate by ACME, and renew it")
+    .description(
+      "Orders a certificate by ACME, from Let's Encrypt unless --acme-server names another authority, and renews it from two thirds of its life on. The authority asks for each host at port 80, where the hosts that serve the Gateway answer: the name must lead there, and a Gateway must serve that port.",
+    )
+    .argument("<name>", "as Gateways name it: `credentialName`")
+    .option(
+      "--host <name>",
+      "host that it is for; may be repeated (default: those of the Gateways that name it)",
+      (text: string, before: readonly string[] = []) => [...before, text.toLowerCase()],
+    )
+    .option("--agree-to-terms", "you agree to the authority's terms of service")
+    .option("--email <address>", "where the authority may write to")
+    .option("--acme-server <url>", `directory of another authority (default: ${LETS_ENCRYPT})`)
+    .option("--acme-ca <file>", "PEM roots of that URL, where browsers do not know them")
+    .action((name: string, options: OrderOptions) => order(around, name, options));
+  withServer(withOutput(command));
+  examples(
+    command,
+    "meshctl secret order shop --agree-to-terms",
+    "meshctl secret order shop --host shop.example.com --host www.example.com --agree-to-terms",
+  );
+};
+
+async function order(around: Surroundings, name: string, options: OrderOptions): Promise<void> {
+  const { terminal } = around;
+  const { host: hosts, email, acmeServer: directory, acmeCa, agreeToTerms } = options;
+  const roots = acmeCa === undefined ? undefined : await readPart(acmeCa, terminal);
+  const request: OrderRequest = {
+    ...{ hosts, email, directory, roots },
+    agreesToTerms: agreeToTerms === true,
+  };
+  const client = clientOf(around, options);
+  const { credential: before, warnings } = await client.orderCredential(name, request);
+  for (const warning of warnings) terminal.err(`warning: ${warning}`);
+  const got = await untilThere(around, client, before);
+  await print(terminal, options.output, got, () => ({
+    columns: [],
+    rows: [],
+    empty: `secret ${name} has a certificate for ${got.certificate?.names.join(", ")}, and is renewed by itself`,
+  }));
+}
+
+/** The server tries again by itself, also when nobody waits. */
+async function untilThere(
+  { terminal }: Surroundings,
+  client: ServerClient,
+  before: CredentialView,
+): Promise<CredentialView> {
+  const { name } = before;
+  const untilMs = terminal.nowMs() + WAIT_MAX_MS;
+  while (terminal.nowMs() < untilMs) {
+    const { credentials } = await client.credentials();
+    const now = credentials.find((one) => one.name === name);
+    if (now?.order === undefined)
+      throw new CommandFailure(`secret ${name} was replaced or deleted meanwhile`);
+    if (now.order.problem !== undefined)
+      throw new CommandFailure(
+        `the authority gave no certificate: ${now.order.problem}`,
+        "does each name lead to hosts that serve the Gateway, and is port 80 open there? The server tries again by itself: `meshctl secret list`",
+      );
+    if (now.certificate !== undefined && now.order.isDue !== true) return now;
+    await terminal.sleep(LOOK_MS);
+  }
+  throw new CommandFailure(
+    `secret ${name} has no certificate yet`,
+    "the server goes on trying: `meshctl secret list` shows how it stands",
+  );
+}

@@ -1,0 +1,144 @@
+import type { CredentialView } from "../../../agent/api/session/credentials.ts";
+import { CREDENTIAL_NAME } from "../../../agent/api/session/credentials.ts";
+import { usage } from "../../base/failure.ts";
+import {
+  type AddCommand,
+  clientOf,
+  examples,
+  type OutputOptions,
+  type ServerOptions,
+  type Surroundings,
+  withOutput,
+  withServer,
+} from "../../client/command-context.ts";
+import { print, shortDuration } from "../../output/output.ts";
+import { type NamedCredential, readPart, readSecrets } from "../secret-files.ts";
+import { addOrder } from "./secret-order.ts";
+
+interface CreateOptions extends OutputOptions, ServerOptions {
+  readonly cert?: string;
+  readonly key?: string;
+  readonly ca?: string;
+  readonly filename?: string;
+}
+
+export const addSecret: AddCommand = (program, around) => {
+  const secret = program
+    .command("secret")
+    .description(
+      "Certificates of gateways, kept by the config server for the hosts that need them.",
+    );
+  addCreate(secret, around);
+  addOrder(secret, around);
+  const list = secret
+    .command("list")
+    .summary("show names, dates and the hosts that have them; never a key")
+    .action((options: OutputOptions & ServerOptions) => listSecrets(around, options));
+  withServer(withOutput(list));
+  examples(list, "meshctl secret list");
+  const remove = secret
+    .command("delete")
+    .summary("forget one, here and on the hosts that have it")
+    .argument("<name>")
+    .action(async (name: string, options: ServerOptions) => {
+      await clientOf(around, options).deleteCredential(name);
+      around.terminal.out(`secret ${name} is deleted; hosts remove it within a minute or two`);
+    });
+  withServer(remove);
+  examples(remove, "meshctl secret delete shop");
+};
+
+const addCreate: AddCommand = (secret, around) => {
+  const command = secret
+    .command("create")
+    .summary("give the config server a certificate and its key, or replace them")
+    .description(
+      "Gives the config server a certificate with its key. Hosts get it whose agents serve a Gateway with `credentialName: NAME`. One that is there is replaced: new connections use it at once, others stay.",
+    )
+    .argument("[name]", "as Gateways name it; default with -f: the Secret's")
+    .option("--cert <file>", "certificate chain, PEM (fullchain.pem)")
+    .option("--key <file>", "its key, PEM without a passphrase")
+    .option("--ca <file>", "authorities whose clients are believed, PEM: for mode MUTUAL")
+    .option("-f, --filename <file>", "Kubernetes Secrets instead, YAML; - for standard input")
+    .action((name: string | undefined, options: CreateOptions) => create(around, name, options));
+  withServer(withOutput(command));
+  examples(
+    command,
+    "meshctl secret create shop --cert fullchain.pem --key privkey.pem",
+    "kubectl get secret -n istio-system shop -o yaml | meshctl secret create -f -",
+  );
+};
+
+async function create(
+  around: Surroundings,
+  name: string | undefined,
+  options: CreateOptions,
+): Promise<void> {
+  const { terminal } = around;
+  const given = await readGiven(around, name, options);
+  const client = clientOf(around, options);
+  for (const { name: called, ...parts } of given) {
+    if (!CREDENTIAL_NAME.test(called))
+      throw usage(`${JSON.stringify(called)} is no name for a secret`, "use a-z, 0-9, - and .");
+    const { credential, isNew, warnings } = await client.putCredential(called, parts);
+    for (const warning of warnings) terminal.err(`warning: ${called}: ${warning}`);
+    await print(terminal, options.output, credential, () => ({
+      columns: [],
+      rows: [],
+      empty: `secret ${called} is ${isNew ? "created" : "replaced"}${placesOf(credential)}`,
+    }));
+  }
+}
+
+const placesOf = ({ name, hosts }: CredentialView): string =>
+  hosts.length === 0
+    ? `; no host needs it yet: a Gateway names it by \`credentialName: ${name}\``
+    : `, for ${hosts.join(", ")}`;
+
+async function readGiven(
+  { terminal }: Surroundings,
+  name: string | undefined,
+  { filename, cert, key, ca }: CreateOptions,
+): Promise<readonly NamedCredential[]> {
+  const parts = [cert, key, ca].filter((one) => one !== undefined);
+  if (filename !== undefined) {
+    if (parts.length > 0) throw usage("give -f, or --cert, --key and --ca, not both");
+    const secrets = await readSecrets(await readPart(filename, terminal), filename);
+    const [first] = secrets;
+    if (name === undefined || first === undefined) return secrets;
+    if (secrets.length > 1) throw usage(`${filename} has several Secrets: leave out the name`);
+    return [{ ...first, name }];
+  }
+  if (name === undefined) throw usage("which name?", "as the Gateway's `credentialName` has it");
+  if (parts.length === 0) throw usage("which certificate?", "give --cert FILE and --key FILE");
+  if (parts.filter((one) => one === "-").length > 1)
+    throw usage("only one of the files can be standard input");
+  const read = async (file: string | undefined) =>
+    file === undefined ? undefined : await readPart(file, terminal);
+  const [certificate, keyText] = [await read(cert), await read(key)];
+  return [{ name, certificate, key: keyText, authorities: await read(ca) }];
+}
+
+async function listSecrets(around: Surroundings, options: OutputOptions & ServerOptions) {
+  const { credentials } = await clientOf(around, options).credentials();
+  const nowMs = around.terminal.nowMs();
+  await print(around.terminal, options.output, credentials, () => ({
+    columns: ["name", "for", "issuer", "ends in", "hosts", "changed by"],
+    rows: credentials.map(({ name, certificate, order, hosts, changedBy }) => [
+      name,
+      certificate?.names.join(", ") ?? (order ? "ordered" : "authorities of clients"),
+      certificate?.issuer ?? "-",
+      certificate === undefined ? "-" : endsIn(certificate.notAfterMs - nowMs),
+      hosts.join(", ") || "-",
+      changedBy,
+    ]),
+    empty: "the config server keeps no secrets; `meshctl secret create` gives it one",
+  }));
+  for (const { name, order } of credentials)
+    if (order?.problem !== undefined)
+      around.terminal.err(
+        `warning: ${name}: no certificate by ACME: ${order.problem}; next try in ${shortDuration((order.nextMs ?? nowMs) - nowMs)}`,
+      );
+}
+
+export const endsIn = (leftMs: number): string => (leftMs > 0 ? shortDuration(leftMs) : "ENDED");

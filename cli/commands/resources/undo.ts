@@ -1,0 +1,31 @@
+import { CHANGE_ID } from "../../../agent/api/operator/audit.ts";
+import { usage } from "../../base/failure.ts";
+import {
+  type AddCommand,
+  clientOf,
+  examples,
+  withOutput,
+  withServer,
+} from "../../client/command-context.ts";
+import { tellProblems } from "../resource-files.ts";
+import { type ChangeOptions, showApplied, withChangeOptions } from "./apply.ts";
+
+export const addUndo: AddCommand = (program, around) => {
+  const command = program
+    .command("undo")
+    .summary("restore the resources that one change created, changed or deleted")
+    .description(
+      "Restores all resources of one change as they were before it, or none. It fails if one of them was changed again later. The undo is a new change, and needs the same role as an apply. Only an admin restores hidden values, such as headers, that another operator or an older change removed.",
+    )
+    .argument("<version>", "as `meshctl audit` lists it, or the id that the dashboard shows")
+    .action(async (id: string, options: ChangeOptions) => {
+      if (!CHANGE_ID.test(id))
+        throw usage(`${JSON.stringify(id)} is no version`, "`meshctl audit` lists the versions");
+      const client = clientOf(around, options);
+      const undone = await client.undo(id, { isDryRun: options.dryRun, isForced: options.force });
+      await tellProblems(undone.warnings, around.terminal);
+      await showApplied(around, client, undone, options);
+    });
+  withServer(withOutput(withChangeOptions(command)));
+  examples(command, "meshctl undo 42 --dry-run", "meshctl undo 42 --wait");
+};

@@ -1,0 +1,11 @@
+// The warning of every command that revokes group tokens as a side effect. Without it, the first sign is a failed scale-out.
+import type { RevokedGroupTokens } from "../../agent/api/operator/operator-api.ts";
+import type { Terminal } from "../base/terminal.ts";
+import { clean } from "../output/output.ts";
+
+export function warnOfRevokedGroupTokens(terminal: Terminal, answer: RevokedGroupTokens): void {
+  for (const group of (answer.groupsThatLostTokens ?? []).map(clean))
+    terminal.err(
+      `warning: this revoked a token of group ${group}, so new hosts with that token cannot join. Run \`meshctl token create --group ${group}\` and update the launch template`,
+    );
+}

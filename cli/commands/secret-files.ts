@@ -1,0 +1,93 @@
+// Certificates as people have them: PEM files, or Secrets and ConfigMaps as `kubectl get -o yaml` prints them.
+import { readFileSync } from "node:fs";
+import { isMapping } from "../../agent/api/schema/metadata.ts";
+import type { CredentialRequest } from "../../agent/api/session/credentials.ts";
+import { CommandFailure, usage } from "../base/failure.ts";
+import type { Terminal } from "../base/terminal.ts";
+
+export interface NamedCredential extends CredentialRequest {
+  readonly name: string;
+}
+
+/** `-` is standard input. */
+export async function readPart(path: string, terminal: Terminal): Promise<string> {
+  if (path === "-") return terminal.readStdin();
+  try {
+    return readFileSync(path, "utf8");
+  } catch (error) {
+    const why = error instanceof Error && "code" in error ? String(error.code) : "unreadable";
+    throw new CommandFailure(`cannot read ${path}: ${why}`);
+  }
+}
+
+/** As Kubernetes names the parts, and as Istio's older documents do. */
+const KEYS = {
+  certificate: ["tls.crt", "cert"],
+  key: ["tls.key", "key"],
+  authorities: ["ca.crt", "cacert"],
+} as const;
+const REVOKED = ["ca.crl", "crl"];
+
+/** All Secrets of the text, and ConfigMaps with authorities; other documents are passed over. */
+export async function readSecrets(text: string, file: string): Promise<readonly NamedCredential[]> {
+  const { parseAllDocuments } = await import("../output/yaml-package.ts");
+  const parsed = parseAllDocuments(text);
+  const documents = Array.isArray(parsed) ? parsed : [];
+  const broken = documents.find(({ errors }) => errors.length > 0);
+  if (broken !== undefined)
+    throw new CommandFailure(
+      `${file} is not YAML`,
+      "is it what `kubectl get secret -o yaml` printed?",
+    );
+  const values = documents.flatMap((document): unknown[] => {
+    const value: unknown = document.toJS({ maxAliasCount: 0 });
+    return isMapping(value) && Array.isArray(value["items"]) ? value["items"] : [value];
+  });
+  const secrets = values
+    .filter(isMapping)
+    .filter(
+      ({ kind, data }) => kind === "Secret" || (kind === "ConfigMap" && hasAuthorities(data)),
+    );
+  if (secrets.length === 0)
+    throw new CommandFailure(
+      `${file} has no Secret, and no ConfigMap with ca.crt`,
+      "or give --cert and --key",
+    );
+  return secrets.map((secret) => readSecret(secret, file));
+}
+
+const hasAuthorities = (data: unknown): boolean =>
+  isMapping(data) && KEYS.authorities.some((key) => typeof data[key] === "string");
+
+function readSecret(secret: { readonly [name: string]: unknown }, file: string): NamedCredential {
+  const { kind, metadata } = secret;
+  // A ConfigMap has plain text where a Secret has base64.
+  const { data, stringData } =
+    kind === "ConfigMap" ? { data: undefined, stringData: secret["data"] } : secret;
+  const name = isMapping(metadata) ? metadata["name"] : undefined;
+  if (typeof name !== "string") throw new CommandFailure(`a Secret in ${file} has no name`);
+  const texts = new Map<string, string>();
+  for (const [key, value] of Object.entries(isMapping(data) ? data : {}))
+    if (typeof value === "string") texts.set(key, Buffer.from(value, "base64").toString("utf8"));
+  for (const [key, value] of Object.entries(isMapping(stringData) ? stringData : {}))
+    if (typeof value === "string") texts.set(key, value);
+  const revoked = REVOKED.find((key) => texts.has(key));
+  if (revoked !== undefined)
+    throw usage(
+      `Secret ${name} has ${revoked}, which the config server does not keep`,
+      "put the list on the hosts as a file, name it in the Gateway (`caCrl`), and take it out of the Secret",
+    );
+  const partOf = (part: keyof typeof KEYS): string | undefined =>
+    KEYS[part].map((key) => texts.get(key)).find((found) => found !== undefined);
+  const parts = {
+    certificate: partOf("certificate"),
+    key: partOf("key"),
+    authorities: partOf("authorities"),
+  };
+  if (Object.values(parts).every((part) => part === undefined))
+    throw new CommandFailure(
+      `Secret ${name} has no certificate`,
+      "it must be of type kubernetes.io/tls, or have tls.crt and tls.key, or ca.crt",
+    );
+  return { name, ...parts };
+}

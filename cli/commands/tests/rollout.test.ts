@@ -1,0 +1,77 @@
+// `meshctl rollout` against a real server that no agent calls.
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { meshctl as runMeshctl } from "../../../test/support/base/cli-terminal.ts";
+import { ReportingMesh } from "../../../test/support/server/reporting-mesh.ts";
+
+const directory = mkdtempSync(join(tmpdir(), "ironmesh-rollout-"));
+const env = { IRONMESH_CONFIG: join(directory, "contexts.json") };
+const meshctl = (...words: string[]) => runMeshctl(words, { env });
+const rollout = (name: string, namespace = "default") => ({
+  apiVersion: "ironmesh.dev/v1",
+  kind: "Rollout",
+  metadata: { name, namespace },
+  spec: { from: { host: "page.default" }, to: { host: "next.default" }, steps: [5, 50] },
+});
+
+let mesh: ReportingMesh;
+beforeAll(async () => {
+  mesh = await ReportingMesh.start();
+  const { url, caSha256, operatorTokenFile } = mesh.registry;
+  await meshctl("login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile);
+  await mesh.declare("web", "page", "next");
+});
+afterAll(async () => {
+  await mesh.close();
+  rmSync(directory, { recursive: true });
+});
+
+test("without a Rollout, status says what to do; a wrong name says which there are", async () => {
+  expect((await meshctl("rollout", "status")).out).toContain("no rollouts: apply a Rollout");
+  await mesh.apply([rollout("page")]);
+  const unknown = await meshctl("rollout", "status", "pages");
+  expect(unknown.exitCode).toBe(1);
+  expect(unknown.err).toContain("there is no Rollout pages; there are default/page");
+  const steered = await meshctl("rollout", "pause", "pages");
+  expect(steered.exitCode).toBe(1);
+  expect(steered.err).toContain("there is no Rollout default/pages");
+  expect(steered.err).toContain("meshctl rollout status");
+});
+
+test("an operator pauses, promotes and aborts, and reads where it stands", async () => {
+  const { out } = await meshctl("rollout", "status", "page");
+  for (const part of [
+    "default/page",
+    "running",
+    "5 %",
+    "waits for requests: no agent tells of any",
+  ])
+    expect(out).toContain(part);
+  const said = async (verb: string) => {
+    const { exitCode, out: told, err } = await meshctl("rollout", verb, "page");
+    return `${exitCode} ${told}${err}`;
+  };
+  expect(await said("pause")).toMatch(/^0 default\/page is paused: paused by \S+ at 5 %/);
+  expect(await said("pause")).toMatch(/^1 .*it is paused already/);
+  expect(await said("promote")).toMatch(/^0 default\/page is running: 50 % to next.default/);
+  expect(await said("abort")).toMatch(/^0 default\/page is returned: aborted by \S+ at 50 %/);
+  expect(await said("abort")).toMatch(/^1 .*the old version has all requests already/);
+  expect(await said("promote")).toMatch(/^0 default\/page is running: 5 % to next.default/);
+  await said("promote");
+  expect(await said("promote")).toMatch(
+    /^0 default\/page is done: all requests go to next.default/,
+  );
+  expect(await said("pause")).toMatch(/^1 .*it is done/);
+  expect((await meshctl("get", "rollout", "page")).out).toContain("100 %, done");
+});
+
+test("what `meshctl get -o yaml` prints can be applied again, and changes nothing", async () => {
+  const { out } = await meshctl("get", "rollout", "page", "-o", "yaml");
+  const file = join(directory, "again.yaml");
+  await Bun.write(file, out);
+  const applied = await meshctl("apply", "-f", file);
+  expect(`${applied.exitCode} ${applied.out}${applied.err}`).toMatch(/^0 .*unchanged/s);
+  expect((await meshctl("rollout", "status")).out).toContain("done");
+});

@@ -1,0 +1,183 @@
+// `meshctl tap` against a real server: roles, audit, and hosts that are away, old or hostile.
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import type {
+  AuditResponse,
+  ListResponse,
+  OperatorResponse,
+} from "../../../agent/api/operator/operator-api.ts";
+import {
+  SPEAKS_WATCHES,
+  type Watch,
+  type WatchResponse,
+} from "../../../agent/api/session/watches.ts";
+import { compileCallFilter } from "../../../agent/api/telemetry/call-filter.ts";
+import { recordedCall } from "../../../agent/base/format/logged-call.ts";
+import { UNKNOWN_PARTY } from "../../../agent/observe/metrics/request-metrics.ts";
+import { TICKET_MS } from "../../../registry/http/routes/watches.ts";
+import { meshctl as runMeshctl } from "../../../test/support/base/cli-terminal.ts";
+import { eventually } from "../../../test/support/hosts/hosts.ts";
+import { ask } from "../../../test/support/server/config-server-client.ts";
+import { ReportingMesh } from "../../../test/support/server/reporting-mesh.ts";
+import { parseAgentOptions } from "../../options/agent-options.ts";
+
+const directory = mkdtempSync(`${tmpdir()}/ironmesh-tap-`);
+const env = { IRONMESH_CONFIG: `${directory}/contexts.json` };
+const meshctl = (...words: string[]) => runMeshctl(words, { env });
+let mesh: ReportingMesh;
+const asked: Watch[] = [];
+let records: object[] = [];
+
+beforeAll(async () => {
+  mesh = await ReportingMesh.start();
+  const { url, caSha256, operatorTokenFile } = mesh.registry;
+  await meshctl("login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile);
+  await mesh.declare("vm1", "web");
+  await mesh.declare("vm2", "old");
+  await mesh.joinAs("vm1", "10.0.0.1", { speaks: [SPEAKS_WATCHES] }, "web");
+  await mesh.join("vm2", "10.0.0.2", "old");
+  const agent = mesh.agent("vm1");
+  agent.socket.on("message", (data) => {
+    const { type, turn, watch } = JSON.parse(String(data));
+    if (type !== "watch") return;
+    asked.push(watch);
+    const lines = records.map((one) => JSON.stringify(one));
+    const answer = { lines, skipped: 7, isNew: true, isLogged: true, unseenConnections: 0 };
+    agent.say({ type, turn, answer });
+  });
+});
+afterAll(async () => {
+  await mesh.close();
+  rmSync(directory, { recursive: true });
+});
+
+const START = { kind: "tap", target: "web", nonce: "n", rate: 1, tail: 0 };
+const post = (operator: string, path: string, body: object) =>
+  ask<WatchResponse>(mesh.registry, "POST", `/v1/watches${path}`, body, { operator });
+const operator = async (name: string, ...roles: string[]): Promise<string> =>
+  (await mesh.ask<OperatorResponse>("POST", "/v1/operators", { name, roles })).body.token;
+
+test("a host can neither steer the terminal, nor speak for another host or workload", async () => {
+  const call = { workload: "default/web", method: "GET", response_code: 503, duration: 4 };
+  records = [
+    { ...call, workload: "default/old" },
+    { ...call, host: "vm2", path: "/a 200\n\x1b]52;c;x", response_flags: "UF" },
+  ];
+  const { out, err } = await meshctl(
+    "tap",
+    "web",
+    "--count",
+    "1",
+    "--status",
+    "5xx",
+    "--path",
+    '/"||true',
+  );
+  expect(out).toBe("- vm1 - -> - GET /a_200__]52;c;x 503 4ms flags=UF");
+  expect(err).toContain("vm1: skipped 7 calls");
+  expect(asked.at(-1)?.filter).toEndWith(
+    '(response.code >= 500 && response.code <= 599) && request.url_path.startsWith("/\\"||true")',
+  );
+});
+
+test("--method, --min-duration and --rate reach the agent", async () => {
+  records = [{ workload: "default/web", method: "POST", response_code: 200, duration: 300 }];
+  await meshctl(..."tap web --count 1 --method post --min-duration 250ms --rate 7".split(" "));
+  const filter = compileCallFilter(asked.at(-1)?.filter ?? "");
+  const shows = (method: string, duration: number): boolean => {
+    const destination = { ...UNKNOWN_PARTY, namespace: "default", workload: "web" };
+    const service = { host: "web.default.mesh" };
+    const ends = { source: UNKNOWN_PARTY, destination, service, security: "none" };
+    const call = recordedCall({ reporter: "destination", ...ends }, false, { method, duration });
+    return filter.ok && filter.value(call);
+  };
+  expect([shows("POST", 250), shows("POST", 249), shows("GET", 250)]).toEqual([true, false, false]);
+  expect(asked.at(-1)?.rate).toBe(7);
+});
+
+test("the output names the hosts that it does not cover", async () => {
+  const { exitCode, err } = await meshctl("logs", "web", "--callers");
+  expect(exitCode).toBe(1);
+  expect(err).toContain("covering 1 of 2 hosts\nvm2: not covered: its agent is too old");
+  expect(await meshctl("tap", "webb")).toMatchObject({
+    exitCode: 1,
+    err: expect.stringContaining("did you mean web"),
+  });
+});
+
+test("a tap shows calls to a port of two services, which the agent counts for the first", async () => {
+  const ports = (targetPort: number) => [{ port: 80, targetPort, protocol: "HTTP" }];
+  const services = Object.entries({ one: 7_001, two: 7_001, other: 7_002 }).map(([name, port]) => ({
+    name,
+    ports: ports(port),
+  }));
+  const spec = { hosts: ["vm1"], serviceAccount: "web", process: { uid: 7_000 }, services };
+  const metadata = { name: "both", namespace: "default" };
+  await mesh.apply([{ apiVersion: "ironmesh.dev/v1", kind: "Workload", metadata, spec }]);
+  await eventually("the new version", async () => (await meshctl("logs", "two")).exitCode === 0);
+  const filter = compileCallFilter(asked.at(-1)?.filter ?? "");
+  const shows = (name: string, port: number): boolean => {
+    const destination = { ...UNKNOWN_PARTY, namespace: "default", workload: "both" };
+    const service = { host: `${name}.default.mesh` };
+    const ends = { source: UNKNOWN_PARTY, destination, service, security: "none" };
+    const record = { downstream_local_address: `127.0.0.1:${port}` };
+    const call = recordedCall({ reporter: "destination", ...ends }, false, record);
+    return filter.ok && filter.value(call);
+  };
+  expect([shows("two", 7_001), shows("one", 7_001), shows("other", 7_002)]).toEqual([
+    true,
+    true,
+    false,
+  ]);
+});
+
+test("only a tap role of the namespace sees calls, the audit has each watch, and a lost role ends it", async () => {
+  const outsider = await operator("outsider", "write:default", "tap:other");
+  for (const kind of ["tap", "logs"])
+    expect((await post(outsider, "", { ...START, kind })).status).toBe(403);
+  const ann = await operator("ann", "tap:default");
+  const { ticket } = (await post(ann, "", { ...START, method: "PUT" })).body;
+  const [record] = (await mesh.ask<AuditResponse>("GET", "/v1/audit")).body.records;
+  expect(record).toMatchObject({
+    who: "ann",
+    what: expect.stringMatching(/^tap web.default.mesh .*PUT/),
+  });
+  expect((await post(ann, "/calls", { ticket })).status).toBe(200);
+  expect(asked.at(-1)?.holder).not.toBe(asked[0]?.holder);
+  expect((await post(mesh.operatorToken, "/calls", { ticket })).status).toBe(409);
+  await mesh.ask("PUT", "/v1/operators/ann/roles", { roles: ["tap:other"] });
+  expect((await post(ann, "/calls", { ticket })).status).toBe(403);
+  mesh.jump(TICKET_MS);
+  expect((await post(ann, "/calls", { ticket })).status).toBe(409);
+  mesh.jump(-TICKET_MS);
+});
+
+test("only an admin reads the headers of providers, and a reader's copy cannot be applied", async () => {
+  const place = { service: "web.default.mesh", port: 80 };
+  const headers = [{ name: "api-key", value: "s3cret" }];
+  const extensionProviders = [
+    { name: "a", opentelemetry: { ...place, http: { headers } } },
+    { name: "b", envoyOtelAls: { ...place, grpc: { initialMetadata: headers } } },
+    {
+      name: "c",
+      envoyExtAuthzHttp: { ...place, includeAdditionalHeadersInCheck: { key: "s3cret" } },
+    },
+  ];
+  const metadata = { name: "mesh", namespace: "istio-system" };
+  const config = { apiVersion: "ironmesh.dev/v1", kind: "MeshConfig", metadata };
+  const written = [{ ...config, spec: { extensionProviders } }];
+  await mesh.ask("POST", "/v1/apply?force=1", { documents: written });
+  const path = "/v1/resources?kind=MeshConfig";
+  const read = async (operator: string) =>
+    (await ask<ListResponse>(mesh.registry, "GET", path, undefined, { operator })).body.resources;
+  expect(JSON.stringify(await read(mesh.operatorToken)).match(/s3cret/g)).toHaveLength(3);
+  const documents = await read(await operator("reader", "write:default"));
+  expect(JSON.stringify(documents)).not.toContain("s3cret");
+  const { body } = await mesh.ask("POST", "/v1/apply", { documents });
+  expect(JSON.stringify(body).match(/write the true value/g)).toHaveLength(3);
+});
+
+test("a log directory inside the state directory is refused", () => {
+  expect(() => parseAgentOptions(["--state-dir", "/s", "--log-dir", "/x/../s"])).toThrow("outside");
+});

@@ -1,0 +1,73 @@
+// The demo's operator: does everything through the same commands a person would paste, against the config server inside the lab.
+import type { MeshStatus } from "../../../agent/api/operator/operator-api.ts";
+import { type ExampleName, examplePath } from "./run-directory.ts";
+import { type Finished, run } from "./shell.ts";
+
+/** Name of the CLI context that the demo makes. */
+export const CONTEXT = "demo";
+
+export class Operator {
+  readonly #meshctl: readonly string[];
+  readonly #env: { readonly [name: string]: string };
+
+  /** `contextsFile`: undefined leaves the context where the operator's own commands look for it. */
+  constructor(meshctl: readonly string[], contextsFile: string | undefined) {
+    this.#meshctl = meshctl;
+    this.#env = {
+      NO_COLOR: "1",
+      IRONMESH_CONTEXT: CONTEXT,
+      ...(contextsFile === undefined ? {} : { IRONMESH_CONFIG: contextsFile }),
+    };
+  }
+
+  /** The command as a person would paste it. */
+  commandLine(): string {
+    return this.#meshctl.join(" ");
+  }
+
+  run(...args: readonly string[]): Promise<Finished> {
+    return run([...this.#meshctl, ...args], { env: this.#env });
+  }
+
+  async runOrThrow(...args: readonly string[]): Promise<string> {
+    const { code, stdout, stderr } = await this.run(...args);
+    if (code === 0) return stdout;
+    throw new Error(`meshctl ${args.join(" ")} ended with ${code}: ${(stderr || stdout).trim()}`);
+  }
+
+  async apply(name: ExampleName): Promise<void> {
+    await this.runOrThrow("apply", "-f", examplePath(name));
+  }
+
+  /** Also waits until every agent that the file concerns runs it. `reachedMs` counts from the server's answer, `waitedMs` from the start. */
+  async applyAndWait(name: ExampleName): Promise<{ reachedMs: number; waitedMs: number }> {
+    const startedMs = performance.now();
+    const { code, stderr } = await this.run("apply", "-f", examplePath(name), "--wait");
+    const [, reachedMs] = /version \d+ after (\d+) ms/.exec(stderr) ?? [];
+    if (code !== 0 || reachedMs === undefined || stderr.includes("not connected"))
+      throw new Error(`${name} did not reach all agents: ${stderr}`);
+    return { reachedMs: Number(reachedMs), waitedMs: Math.round(performance.now() - startedMs) };
+  }
+
+  /** Whether every host is connected and runs all that concerns it of the newest version. */
+  async areAllCurrent(): Promise<boolean> {
+    const { version, hosts } = await this.status();
+    return hosts.every(({ isConnected, ackedVersion }) => isConnected && ackedVersion === version);
+  }
+
+  async delete(kind: string, name: string): Promise<void> {
+    await this.runOrThrow("delete", kind, name);
+  }
+
+  async createToken(host: string, serviceAccounts: readonly string[]): Promise<string> {
+    const grants = serviceAccounts.flatMap((account) => ["--service-account", account]);
+    const stdout = await this.runOrThrow("token", "create", "--host", host, ...grants);
+    const token = /im1\.[A-Za-z0-9_-]+/.exec(stdout)?.[0];
+    if (token === undefined) throw new Error("meshctl token create printed no token");
+    return token;
+  }
+
+  async status(): Promise<MeshStatus> {
+    return JSON.parse(await this.runOrThrow("status", "-o", "json")) as MeshStatus;
+  }
+}

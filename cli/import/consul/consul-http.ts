@@ -1,0 +1,131 @@
+// Read-only requests to Consul's HTTP API, configured by the variables that the `consul` command reads.
+// https://developer.hashicorp.com/consul/commands#environment-variables. Tokens appear in no message, and redirects are not followed.
+import { readdirSync } from "node:fs";
+import { request as plainRequest } from "node:http";
+import { type RequestOptions, request as tlsRequest } from "node:https";
+import { join } from "node:path";
+import { CommandFailure, usage } from "../../base/failure.ts";
+import { INPUT_BYTES_MAX, readBounded } from "./input.ts";
+
+/** A server without a leader answers after 7 s. */
+const ANSWER_TIMEOUT_MS = 30_000;
+
+type Environment = Readonly<Record<string, string | undefined>>;
+
+export interface ConsulAnswer {
+  readonly status: number;
+  readonly text: string;
+  /** ACLs removed results. Consul reports this since 1.11, and only to a request with a token. */
+  readonly isFiltered: boolean;
+}
+
+export class ConsulHttp {
+  /** Holds no secret. */
+  readonly address: string;
+  readonly hasToken: boolean;
+  readonly #isTls: boolean;
+  readonly #options: RequestOptions;
+
+  constructor(env: Environment) {
+    const given = env["CONSUL_HTTP_ADDR"] || "127.0.0.1:8500";
+    const isUnix = given.startsWith("unix://");
+    const url = isUnix ? undefined : urlOf(given);
+    const isAsked = /^(?:1|t|true)$/i.test(env["CONSUL_HTTP_SSL"] ?? "");
+    this.#isTls = url !== undefined && (url.protocol === "https:" || isAsked);
+    this.address = url === undefined ? given : `${this.#isTls ? "https" : "http"}://${url.host}`;
+    const token = tokenOf(env);
+    this.hasToken = token !== "";
+    const login = Buffer.from(env["CONSUL_HTTP_AUTH"] ?? "").toString("base64");
+    this.#options = {
+      ...(url === undefined
+        ? { socketPath: given.slice("unix://".length) }
+        : { host: url.hostname.replace(/^\[|\]$/g, ""), port: portOf(url, given, this.#isTls) }),
+      ...(this.#isTls ? tlsOf(env) : {}),
+      headers: {
+        ...(token === "" ? {} : { "x-consul-token": token }),
+        ...(login === "" ? {} : { authorization: `Basic ${login}` }),
+      },
+    };
+  }
+
+  /** Resolves for every status. Rejects with CommandFailure when no whole answer arrives. */
+  get(path: string): Promise<ConsulAnswer> {
+    return new Promise((resolve, reject) => {
+      const fail = (why: string): void => {
+        clearTimeout(timer);
+        reject(
+          new CommandFailure(
+            `cannot read from Consul at ${this.address}: ${why}`,
+            "check CONSUL_HTTP_ADDR, and for TLS CONSUL_CACERT and CONSUL_TLS_SERVER_NAME; or import files with -f",
+          ),
+        );
+        outgoing.destroy();
+      };
+      const send = this.#isTls ? tlsRequest : plainRequest;
+      const outgoing = send({ ...this.#options, path }, (incoming) => {
+        const chunks: Buffer[] = [];
+        let bytes = 0;
+        incoming.on("data", (chunk: Buffer) => {
+          bytes += chunk.length;
+          if (bytes > INPUT_BYTES_MAX) fail(`the answer is larger than ${INPUT_BYTES_MAX} bytes`);
+          else chunks.push(chunk);
+        });
+        incoming.on("error", (error) => fail(error.message));
+        incoming.on("end", () => {
+          clearTimeout(timer);
+          resolve({
+            status: incoming.statusCode ?? 0,
+            text: Buffer.concat(chunks).toString("utf8"),
+            isFiltered: incoming.headers["x-consul-results-filtered-by-acls"] === "true",
+          });
+        });
+      });
+      const timer = setTimeout(() => fail("no answer in time"), ANSWER_TIMEOUT_MS);
+      outgoing.on("error", (error) => fail(error.message));
+      outgoing.end();
+    });
+  }
+}
+
+function urlOf(given: string): URL {
+  const text = given.includes("://") ? given : `http://${given}`;
+  const url = URL.canParse(text) ? new URL(text) : undefined;
+  if (url !== undefined && /^https?:$/.test(url.protocol) && url.href === `${url.origin}/`)
+    return url;
+  throw usage(
+    "CONSUL_HTTP_ADDR must be HOST:PORT, http://HOST:PORT, https://HOST:PORT or unix://PATH",
+    "put a token into CONSUL_HTTP_TOKEN, and a login into CONSUL_HTTP_AUTH",
+  );
+}
+
+/** URL drops a port that is the default of its scheme. */
+const portOf = (url: URL, given: string, isTls: boolean): number =>
+  Number(url.port || (/:(\d+)\/?$/.exec(given)?.[1] ?? (isTls ? 443 : 80)));
+
+function tokenOf(env: Environment): string {
+  const file = env["CONSUL_HTTP_TOKEN_FILE"];
+  const token = ((file ? readBounded(file).trim() : "") || (env["CONSUL_HTTP_TOKEN"] ?? "")).trim();
+  if (/^[\x21-\x7e]*$/.test(token)) return token;
+  throw usage("Consul's token holds blanks or control characters", "give only the SecretID");
+}
+
+function tlsOf(env: Environment): RequestOptions {
+  if (/^(?:0|f|false)$/i.test(env["CONSUL_HTTP_SSL_VERIFY"] ?? ""))
+    throw usage(
+      "CONSUL_HTTP_SSL_VERIFY is false, and policies must not come from an unverified server",
+      "unset it, and set CONSUL_CACERT and CONSUL_TLS_SERVER_NAME",
+    );
+  const { CONSUL_CACERT: file, CONSUL_CAPATH: directory, CONSUL_TLS_SERVER_NAME: name } = env;
+  const { CONSUL_CLIENT_CERT: certificate, CONSUL_CLIENT_KEY: key } = env;
+  if (Boolean(certificate) !== Boolean(key))
+    throw usage("set both CONSUL_CLIENT_CERT and CONSUL_CLIENT_KEY, or neither");
+  const inDirectory = (): string[] =>
+    directory ? readdirSync(directory).map((one) => join(directory, one)) : [];
+  const ca = (file ? [file] : inDirectory()).map(readBounded);
+  return {
+    rejectUnauthorized: true,
+    ...(ca.length === 0 ? {} : { ca }),
+    ...(name ? { servername: name } : {}),
+    ...(certificate && key ? { cert: readBounded(certificate), key: readBounded(key) } : {}),
+  };
+}

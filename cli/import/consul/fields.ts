@@ -1,0 +1,186 @@
+// One object of a config entry. It records which fields were read, so that every other field is listed as lost.
+// It accepts Consul's spellings: CamelCase and snake_case, and HCL's blocks, which are lists of objects.
+import { parseDuration } from "../../../agent/api/schema/duration.ts";
+import { isMapping, type Mapping } from "../../../agent/api/schema/metadata.ts";
+import { CommandFailure } from "../../base/failure.ts";
+import { type Advice, adviceFor, fieldKey, hasAdvice, type Loss } from "./losses.ts";
+
+const DEPTH_MAX = 32;
+
+/** Shared by all objects of one entry. */
+export interface Origin {
+  readonly place: string | undefined;
+  entry: string;
+  readonly losses: Loss[];
+}
+
+/** Getters return Go's zero value for an absent field, and throw CommandFailure for a wrong type. */
+export class Fields {
+  readonly origin: Origin;
+  readonly #path: string;
+  readonly #given = new Map<string, readonly [written: string, value: unknown]>();
+  readonly #read = new Set<string>();
+  readonly #children = new Map<string, readonly Fields[]>();
+
+  constructor(value: unknown, origin: Origin, path = "") {
+    this.origin = origin;
+    this.#path = path;
+    for (const [name, item] of this.#pairs("", value)) {
+      if (this.#given.has(fieldKey(name))) this.fail(name, "is given twice");
+      this.#given.set(fieldKey(name), [name, item]);
+    }
+  }
+
+  /** Whether the field has another value than zero. It does not count as read. */
+  has(name: string): boolean {
+    return !isZero(this.#given.get(fieldKey(name))?.[1]);
+  }
+
+  text(name: string): string {
+    return this.#text(name, this.take(name) ?? "");
+  }
+
+  oneOf<const T extends string>(name: string, words: readonly T[]): T {
+    const given = this.text(name).toLowerCase();
+    const known = words.filter((word) => word !== "").join(", ");
+    return words.find((word) => word === given) ?? this.fail(name, `must be one of ${known}`);
+  }
+
+  flag(name: string): boolean {
+    const value = this.take(name) ?? false;
+    if (value === true || value === "true") return true;
+    return value === false || value === "false" ? false : this.fail(name, "must be true or false");
+  }
+
+  number(name: string, absent = 0): number {
+    const value = this.take(name) ?? absent;
+    const isNumber = typeof value === "number" || typeof value === "string";
+    return isNumber && /^\d+(?:\.\d+)?$/.test(String(value))
+      ? Number(value)
+      : this.fail(name, "must be a number from 0");
+  }
+
+  /** Go's duration, as text or in nanoseconds. Negative: Consul's way to switch a timeout off. */
+  durationMs(name: string): number {
+    const value = this.take(name) ?? 0;
+    if (typeof value === "number") return Math.sign(value) * Math.ceil(Math.abs(value) / 1e6);
+    const text = this.#text(name, value) || "0";
+    const parsed = parseDuration(text.replace(/^-/, ""));
+    if (!parsed.ok) return this.fail(name, parsed.error);
+    return text.startsWith("-") ? -parsed.value : parsed.value;
+  }
+
+  texts(name: string): string[] {
+    return [this.take(name) ?? []].flat().map((item) => this.#text(name, item));
+  }
+
+  /** A map whose keys are data, such as header names. */
+  textMap(name: string): Record<string, string> {
+    const pairs = this.#pairs(name, this.take(name));
+    return Object.fromEntries(pairs.map(([key, value]) => [key, this.#text(name, value)]));
+  }
+
+  child(name: string): Fields {
+    const [found] = this.#below(name, (value) => [this.#at(value, name)]);
+    return found ?? this.fail(name, "must be an object");
+  }
+
+  children(name: string): readonly Fields[] {
+    return this.#below(name, (value) =>
+      [value ?? []].flat().map((item, i) => this.#at(item, `${name}[${i}]`)),
+    );
+  }
+
+  /** A map of objects, by key. */
+  named(name: string): readonly (readonly [string, Fields])[] {
+    const pairs = this.#pairs(name, this.take(name)).sort(([a], [b]) => (a < b ? -1 : 1));
+    const found = pairs.map(([key, value]) => [key, this.#at(value, `${name}.${key}`)] as const);
+    this.#below(name, () => found.map(([, fields]) => fields));
+    return found;
+  }
+
+  /** The raw value; the field counts as read. */
+  take(name: string): unknown {
+    this.#read.add(fieldKey(name));
+    return this.#given.get(fieldKey(name))?.[1] ?? undefined;
+  }
+
+  /** For Consul's own bookkeeping. */
+  skip(...names: readonly string[]): void {
+    for (const name of names) this.take(name);
+  }
+
+  /** Lists the field, or with "" this object. The fields below it need no lines of their own. */
+  lose(name: string, advice: Advice): void {
+    this.tell(name, advice);
+    for (const key of name === "" ? this.#given.keys() : [fieldKey(name)]) {
+      this.#read.add(key);
+      this.#children.delete(key);
+    }
+  }
+
+  /** Lists the field, and leaves it open to further reading. */
+  tell(name: string, [effect, reason, next]: Advice): void {
+    const { place, entry, losses } = this.origin;
+    const where = place === undefined ? {} : { place };
+    losses.push({ effect, ...where, entry, path: this.#pathOf(name), reason, next });
+  }
+
+  /** Whether an unread field of unknown meaning remains in this object, or with `isDeep` below it. */
+  hasUnknown(isDeep = true): boolean {
+    const below = isDeep ? [...this.#children.values()].flat() : [];
+    return this.#unread().some((name) => !hasAdvice(name)) || below.some((one) => one.hasUnknown());
+  }
+
+  /** Lists all unread fields, here and below. */
+  loseRest(): void {
+    for (const name of this.#unread()) this.lose(name, adviceFor(name));
+    for (const child of [...this.#children.values()].flat()) child.loseRest();
+  }
+
+  fail(name: string, reason: string, next = "correct the entry, and import again"): never {
+    const { place, entry } = this.origin;
+    const where = [place, entry, this.#pathOf(name)].filter(Boolean).join(": ");
+    throw new CommandFailure(`${where} ${reason}`, next);
+  }
+
+  #unread(): string[] {
+    return [...this.#given]
+      .filter(([key, [, value]]) => !this.#read.has(key) && !isZero(value))
+      .map(([, [written]]) => written);
+  }
+
+  #below(name: string, make: (value: unknown) => readonly Fields[]): readonly Fields[] {
+    const found = this.#children.get(fieldKey(name)) ?? make(this.take(name));
+    this.#children.set(fieldKey(name), found);
+    return found;
+  }
+
+  #at(value: unknown, name: string): Fields {
+    return new Fields(value, this.origin, this.#pathOf(name));
+  }
+
+  #pathOf(name: string): string {
+    return [this.#path, name].filter(Boolean).join(".");
+  }
+
+  #text(name: string, value: unknown): string {
+    if (typeof value === "number") return String(value);
+    return typeof value === "string" ? value : this.fail(name, "must be text");
+  }
+
+  #pairs(name: string, value: unknown): [string, unknown][] {
+    const blocks: unknown[] = [value ?? []].flat();
+    if (!blocks.every((one): one is Mapping => isMapping(one)))
+      return this.fail(name, "must be an object");
+    const pairs = blocks.flatMap((block) => Object.entries(block));
+    if (new Set(pairs.map(([key]) => key)).size < pairs.length) this.fail(name, "has a key twice");
+    return pairs;
+  }
+}
+
+/** Consul's API prints many fields that were never set. */
+function isZero(value: unknown, depth = 0): boolean {
+  if (typeof value !== "object" || value === null) return !value || value === "0s";
+  return depth < DEPTH_MAX && Object.values(value).every((item) => isZero(item, depth + 1));
+}

@@ -1,0 +1,168 @@
+// The input of an import, and how files become one. cli/import/read-consul.ts makes the same from a running Consul.
+import { lstatSync, readdirSync, readFileSync, statSync } from "node:fs";
+import { join } from "node:path";
+import { isMapping } from "../../../agent/api/schema/metadata.ts";
+import { CommandFailure } from "../../base/failure.ts";
+import { Fields, type Origin } from "./fields.ts";
+import { parseHcl } from "./hcl.ts";
+import type { Advice, Loss } from "./losses.ts";
+
+export const INPUT_BYTES_MAX = 64 * 1024 * 1024;
+
+export type Verdict = "allow" | "deny";
+
+/** A config entry, or an intention as `/v1/connect/intentions` lists it. */
+export interface RawEntry {
+  readonly value: unknown;
+  readonly place?: string;
+}
+
+export interface Upstream {
+  readonly name: string;
+  readonly localPort: number;
+  readonly isQuery: boolean;
+  /** In another datacenter, peer, partition or namespace. */
+  readonly isRemote: boolean;
+}
+
+/** A service of Consul's catalog. */
+export interface Registered {
+  readonly ports: readonly number[];
+  /** It has a sidecar, or is Connect-native. */
+  readonly isMeshed: boolean;
+  /** A sidecar's registration has its own public listener, or an Envoy extension that may refuse calls. */
+  readonly isGuarded: boolean;
+  readonly upstreams: readonly Upstream[];
+}
+
+export interface ConsulInput {
+  readonly entries: readonly RawEntry[];
+  /** The verdict for calls that no intention matches. */
+  readonly defaultVerdict: Verdict;
+  /** The one namespace and partition of Consul Enterprise that is imported. Default: `default`. */
+  readonly namespace?: string | undefined;
+  readonly partition?: string | undefined;
+  /** Files tell none of the next three. */
+  readonly datacenter?: string | undefined;
+  readonly catalog?: ReadonlyMap<string, Registered>;
+  readonly losses?: readonly Loss[];
+}
+
+/** `paths`: files, directories (their .hcl and .json files) and `-`. A file holds one entry, a JSON list of entries,
+ *  or an agent's `config_entries.bootstrap`. The losses name skipped files and settings. */
+export async function readEntryFiles(
+  paths: readonly string[],
+  readStdin: () => Promise<string>,
+  verdict: Verdict,
+): Promise<Pick<ConsulInput, "entries" | "losses">> {
+  const entries: RawEntry[][] = [];
+  const losses: Loss[] = [];
+  for (const file of paths.flatMap((path) => filesOf(path, losses))) {
+    const place = file === "-" ? "stdin" : file;
+    const text = file === "-" ? await readStdin() : readBounded(file);
+    const values = [parse(text.replace(/^\ufeff/, ""), place)].flat();
+    const found = values.flatMap((one) => unwrap(one, { place, entry: "agent", losses }, verdict));
+    entries.push(found.map((value) => ({ value, place })));
+  }
+  return { entries: entries.flat(), losses };
+}
+
+const PROSE = /\.(?:md|txt)$|(?:^|\/)(?:README|LICENSE)$/i;
+
+function filesOf(path: string, losses: Loss[]): string[] {
+  if (statSync(path, { throwIfNoEntry: false })?.isDirectory() !== true) return [path];
+  const all = readdirSync(path, { recursive: true, encoding: "utf8" })
+    .filter((name) => !/(?:^|\/)\./.test(name) && !lstatSync(join(path, name)).isDirectory())
+    .sort();
+  // A skipped file could hold a deny. YAML is rejected by name, and other files are listed.
+  const isRead = (name: string): boolean => /\.(?:hcl|json|ya?ml)$/i.test(name);
+  const names = all.filter(isRead);
+  const [effect, reason, next] = SKIPPED;
+  for (const name of all.filter((one) => !isRead(one) && !PROSE.test(one)))
+    losses.push({ effect, entry: join(path, name), path: "", reason, next });
+  if (names.length === 0)
+    throw new CommandFailure(`${path} holds no .hcl or .json file`, "name Consul's config entries");
+  return names.map((name) => join(path, name));
+}
+
+/** Throws CommandFailure for a file that is missing, unreadable or too large. */
+export function readBounded(file: string): string {
+  try {
+    if (statSync(file).size <= INPUT_BYTES_MAX) return readFileSync(file, "utf8");
+  } catch (error) {
+    const code = error instanceof Error && "code" in error ? String(error.code) : "unreadable";
+    throw new CommandFailure(`cannot read ${file}: ${code}`, "check its path and permissions");
+  }
+  throw new CommandFailure(`${file} is larger than ${INPUT_BYTES_MAX} bytes`, "split the file");
+}
+
+const FROM_CONSUL = "import from the Consul that holds the entries: run the command without -f";
+
+function parse(text: string, place: string): unknown {
+  if (/^\s*(?:apiVersion:|"apiVersion"\s*:)/m.test(text) || /\.ya?ml$/i.test(place))
+    throw new CommandFailure(`${place}: YAML and Kubernetes resources are not read`, FROM_CONSUL);
+  if (/^\s*[[{]/.test(text)) return parseJson(text, place);
+  const parsed = parseHcl(text);
+  if (parsed.ok) return parsed.value;
+  const { line, reason } = parsed.error;
+  throw new CommandFailure(
+    `${place}:${line}: cannot parse HCL: ${reason}`,
+    `correct the file, or ${FROM_CONSUL}`,
+  );
+}
+
+/** Rejects a repeated key, of which JSON.parse would drop the first value. */
+function parseJson(text: string, place: string): unknown {
+  let value: unknown;
+  try {
+    value = JSON.parse(text);
+  } catch {
+    // The parser's message may quote a private key.
+    throw new CommandFailure(`${place} is not valid JSON`, "find the place with `jq . FILE`");
+  }
+  const open: Set<unknown>[] = [];
+  for (const token of text.matchAll(/("[^"\\]*(?:\\.[^"\\]*)*")(\s*:)?|[{}]/g)) {
+    const [whole, quoted = "", colon] = token;
+    if (whole === "{") open.push(new Set());
+    if (whole === "}") open.pop();
+    if (colon === undefined) continue;
+    const key: unknown = JSON.parse(quoted);
+    if (open.at(-1)?.has(key)) {
+      const line = text.slice(0, token.index).split("\n").length;
+      throw new CommandFailure(`${place}:${line}: a key is given twice`, "merge the two values");
+    }
+    open.at(-1)?.add(key);
+  }
+  return value;
+}
+
+/** Returns the entries of an agent's configuration, or the value itself. */
+function unwrap(value: unknown, origin: Origin, verdict: Verdict): unknown[] {
+  if (!isMapping(value) || !("config_entries" in value)) return [value];
+  const agent = new Fields(value, origin);
+  const stated =
+    agent.text("default_intention_policy") || agent.child("acl").text("default_policy");
+  if (stated === "deny" && verdict === "allow") agent.tell("", DENIES_BY_DEFAULT);
+  if (Object.keys(value).length > 1) agent.tell("", OTHER_SETTINGS);
+  return agent.children("config_entries").flatMap((block) => {
+    const entries = [block.take("bootstrap") ?? []].flat();
+    block.loseRest();
+    return entries;
+  });
+}
+
+const SKIPPED: Advice = [
+  "opens",
+  "the import skips this file or link, which could hold a deny",
+  "render a template to .hcl or .json, or name the path with -f",
+];
+const DENIES_BY_DEFAULT: Advice = [
+  "opens",
+  "this configuration denies by default, but --default-policy is allow",
+  "import with --default-policy deny",
+];
+const OTHER_SETTINGS: Advice = [
+  "todo",
+  "the import translates only config_entries.bootstrap of an agent's configuration",
+  "declare its services as Workloads; import from the running Consul if the entries changed later",
+];

@@ -1,0 +1,382 @@
+// The words after `meshctl agent` (and `meshctl redirect`, which must see the host as the agent does). Parsed by the runtime's own
+// parseArgs: an agent does not pay for the CLI's packages.
+
+import { resolve } from "node:path";
+import { parseArgs } from "node:util";
+import { SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
+import { ADMIN_SOCKET, LOG_DIR, METRICS_PORT } from "../../agent/api/session/admin.ts";
+import { ipFamily } from "../../agent/base/net/ip-text.ts";
+import { usage } from "../base/failure.ts";
+import { wordsOfConfigFile } from "./config-file.ts";
+
+export const STATE_DIR = "/var/lib/ironmesh/agent";
+const CONTAINERS_SOCKET = "/run/ironmesh-containers.sock";
+
+export interface AgentOptions {
+  readonly stateDir: string;
+  readonly adminSocket: string;
+  readonly containersSocket: string;
+  readonly adminGroup: string | undefined;
+  readonly metricsAddress: string;
+  readonly metricsPort: number;
+  readonly metricsScrapers: readonly string[];
+  readonly outputCerts: { readonly account: string; readonly directory: string } | undefined;
+  readonly workers: number;
+  readonly quietMs: number;
+  readonly redirect: "auto" | "iptables" | "nft" | "none";
+  readonly mode: "declared" | "all";
+  readonly dns: boolean;
+  readonly io: "auto" | "epoll";
+  readonly tlsResumption: "auto" | "never";
+  readonly accessLog: "off" | "on" | "errors";
+  readonly logLevel: "error" | "warn" | "info" | "debug";
+  readonly logDir: string;
+  readonly connectionsMax: number;
+  readonly http: {
+    readonly headersMax: number;
+    readonly headerTimeoutMs: number;
+    readonly bodyTimeoutMs: number;
+    readonly streamIdleTimeoutMs: number;
+    readonly tcpIdleTimeoutMs: number;
+  };
+  readonly drainTimeoutMs: number;
+  readonly upgradeDrainMs: number;
+  readonly upgradeProcessesMax: number;
+  /** `agent` and its options, as given. */
+  readonly words: readonly string[];
+  readonly excludeUids: readonly number[];
+  readonly excludeCidrs: readonly string[];
+  readonly excludePorts: readonly number[];
+  readonly execProbes: boolean;
+  readonly takesFaults: boolean;
+}
+
+interface About {
+  /** Not in --help. */
+  readonly isHidden?: true;
+  readonly value: string;
+  readonly prose: string;
+}
+const ABOUT: Readonly<Record<string, About>> = {
+  config: {
+    value: "<file>",
+    prose: "read options from it first, one a line without the dashes; the command line wins",
+  },
+  "state-dir": { value: "<dir>", prose: `what the host knows and its keys (default ${STATE_DIR})` },
+  "admin-socket": {
+    value: "<path>",
+    prose: `unix socket for this host's people (default ${ADMIN_SOCKET})`,
+  },
+  "containers-socket": {
+    value: "<path>",
+    prose: `unix socket of \`meshctl containers\` (default ${CONTAINERS_SOCKET})`,
+  },
+  "admin-group": { value: "<group>", prose: "group that may use it (default: the agent's own)" },
+  metrics: {
+    value: "<address:port>",
+    prose: `Prometheus metrics and health (default 127.0.0.1:${METRICS_PORT})`,
+  },
+  "metrics-scraper": {
+    value: "<ns/account>",
+    prose: "serve metrics only by mTLS, to this service account; may be repeated",
+  },
+  "output-certs": {
+    value: "<ns/account=dir>",
+    prose: "keep this local account's certificate and key in the directory, for Prometheus",
+  },
+  workers: {
+    value: "<n>",
+    prose: "threads for traffic, always (default: one, and up to one a core while they are busy)",
+  },
+  redirect: { value: "<how>", prose: "auto, iptables, nft or none (default auto)" },
+  mode: {
+    value: "<mode>",
+    prose:
+      "declared: only what the mesh declares; all: everything but exclusions (default declared)",
+  },
+  "no-dns": { value: "", prose: "leave DNS alone: mesh names do not resolve" },
+  io: {
+    value: "<how>",
+    prose:
+      "auto: small socket calls through io_uring where the kernel allows it; epoll: never (default auto)",
+  },
+  "tls-resumption": {
+    value: "<how>",
+    prose:
+      "auto: mesh connections that it dials resume TLS sessions; never: each proves both ends by certificate anew (default auto)",
+  },
+  "access-log": {
+    value: "<which>",
+    prose: "off, on or errors: JSON lines on standard output (default off)",
+  },
+  "log-dir": {
+    value: "<dir>",
+    prose: `the only place for log files that the MeshConfig names (default ${LOG_DIR})`,
+  },
+  "log-level": { value: "<level>", prose: "error, warn, info or debug (default info)" },
+  "connections-max": {
+    value: "<n>",
+    prose: "open connections from apps and peers, all threads together (default 65536)",
+  },
+  "http-headers-max": {
+    value: "<n>",
+    prose: "header fields of one HTTP request or response; more are refused (default 100)",
+  },
+  "http-header-seconds": {
+    value: "<n>",
+    prose: "how long a client may take for a request's head (default 10)",
+  },
+  "http-body-seconds": {
+    value: "<n>",
+    prose:
+      "how long a client may be silent in a body that is waited for (default 0: as its app allows)",
+  },
+  "stream-idle-seconds": {
+    value: "<n>",
+    prose: "how long a request may be silent on both sides, as Envoy's (default 0: no limit)",
+  },
+  "tcp-idle-seconds": {
+    value: "<n>",
+    prose: "the same for TCP connections and WebSockets (default 0: no limit)",
+  },
+  "drain-seconds": {
+    value: "<n>",
+    prose: "when told to stop: how long open requests may take to end (default 10)",
+  },
+  "upgrade-drain-seconds": {
+    value: "<n>",
+    prose:
+      "after `meshctl upgrade`: how long the old process may keep connections (default: no limit)",
+  },
+  "upgrade-processes-max": {
+    value: "<n>",
+    prose: "end the oldest old process when more than this many hold streams (default 16)",
+  },
+  "exclude-uid": {
+    value: "<uid>",
+    prose: "mode all: leave this user's traffic alone; may be repeated",
+  },
+  "exclude-cidr": {
+    value: "<block>",
+    prose: "mode all: leave traffic to it alone; may be repeated",
+  },
+  "exclude-port": {
+    value: "<port>",
+    prose: "mode all: leave traffic to it alone; may be repeated",
+  },
+  "exec-probes": {
+    value: "",
+    prose:
+      "run programs that probes of Workloads name: whoever configures the mesh then runs them here",
+  },
+  "test-quiet-seconds": {
+    isHidden: true,
+    value: "<n>",
+    prose: "for tests: how long fewer threads must have been enough before some end (default 300)",
+  },
+  "test-faults": {
+    isHidden: true,
+    value: "",
+    prose: "for tests: the admin socket may make a data thread throw or stall",
+  },
+};
+
+/** One line an option, for --help: all, or those that mean something to a command. */
+export const agentOptionLines = (names: readonly string[] = Object.keys(ABOUT)): string[] =>
+  Object.entries(ABOUT).flatMap(([name, { value, prose, isHidden }]) =>
+    isHidden || !names.includes(name) ? [] : [`  ${`--${name} ${value}`.padEnd(28)} ${prose}`],
+  );
+
+export const agentHelp = (): string =>
+  [
+    "Usage: meshctl agent [options]",
+    "",
+    "Runs this host's agent until it is told to stop. The host must have joined (`meshctl join`).",
+    "",
+    "Options:",
+    ...agentOptionLines(),
+    `  ${"--check-config <file>".padEnd(28)} say whether the agent would take this file of options, and start nothing`,
+    "",
+    "Examples:",
+    "  meshctl agent",
+    "  meshctl agent --config /etc/ironmesh/agent.conf",
+    "  meshctl agent --access-log errors --metrics 10.0.0.5:15020",
+  ].join("\n");
+
+export function parseAgentOptions(words: readonly string[]): AgentOptions {
+  const options = { ...parseGiven(withConfig(words)), words: ["agent", ...words] };
+  checkExclusions(options);
+  if (`${resolve(options.logDir)}/`.startsWith(`${resolve(options.stateDir)}/`))
+    throw usage(
+      "--log-dir must be outside of --state-dir, so that no log can replace the agent's state",
+    );
+  return options;
+}
+
+/** Throws what the agent would throw; says nothing of the host. */
+export const checkAgentConfig = (path: string): void => void parseAgentOptions(["--config", path]);
+
+function withConfig(words: readonly string[]): Given {
+  const given = wordsOf(words);
+  const files = given.values["config"] ?? [];
+  if (files.length > 1) throw usage("--config names one file");
+  const [file] = files;
+  return file === undefined ? given : wordsOf([...wordsOfConfigFile(file), ...words]);
+}
+
+/** The redirect would refuse them too, but later, where nobody looks. */
+function checkExclusions({
+  mode,
+  excludeUids,
+  excludeCidrs,
+  excludePorts,
+}: Omit<AgentOptions, "words">): void {
+  if (mode === "declared" && excludeUids.length + excludeCidrs.length + excludePorts.length > 0)
+    throw usage(
+      "--exclude-* means something with --mode all only: `declared` touches nothing else",
+    );
+  for (const block of excludeCidrs) {
+    const [address = "", bits = "", more] = block.split("/");
+    const bitsMax = ipFamily(address) === 4 ? 32 : 128;
+    const hasBits = /^[0-9]{1,3}$/.test(bits) && Number(bits) <= bitsMax;
+    if (ipFamily(address) === 0 || more !== undefined || (block.includes("/") && !hasBits))
+      throw usage(`--exclude-cidr ${JSON.stringify(block)} is no address block such as 10.0.0.0/8`);
+  }
+}
+
+function parseGiven(given: Given): Omit<AgentOptions, "words"> {
+  const one = (name: string): string | undefined => given.values[name]?.at(-1);
+  const [metricsAddress, metricsPort] = parseAddressPort(one("metrics"));
+  const upgradeDrain = one("upgrade-drain-seconds");
+  return {
+    ...placesOf(one),
+    metricsAddress,
+    metricsPort,
+    ...scrapingOf(given),
+    workers: number("workers", one("workers") ?? "0", 0, 256),
+    quietMs: 1_000 * number("test-quiet-seconds", one("test-quiet-seconds") ?? "300", 1, 86_400),
+    redirect: oneOf("redirect", one("redirect") ?? "auto", ["auto", "iptables", "nft", "none"]),
+    mode: oneOf("mode", one("mode") ?? "declared", ["declared", "all"]),
+    dns: !given.flags.has("no-dns"),
+    io: oneOf("io", one("io") ?? "auto", ["auto", "epoll"]),
+    tlsResumption: oneOf("tls-resumption", one("tls-resumption") ?? "auto", ["auto", "never"]),
+    accessLog: oneOf("access-log", one("access-log") ?? "off", ["off", "on", "errors"]),
+    logLevel: oneOf("log-level", one("log-level") ?? "info", ["error", "warn", "info", "debug"]),
+    connectionsMax: number("connections-max", one("connections-max") ?? "65536", 1, 10_000_000),
+    http: httpOptions(one),
+    drainTimeoutMs: 1_000 * number("drain-seconds", one("drain-seconds") ?? "10", 0, 3_600),
+    upgradeDrainMs:
+      upgradeDrain === undefined
+        ? Number.POSITIVE_INFINITY
+        : 1_000 * number("upgrade-drain-seconds", upgradeDrain, 0, 86_400),
+    upgradeProcessesMax: number(
+      "upgrade-processes-max",
+      one("upgrade-processes-max") ?? "16",
+      1,
+      256,
+    ),
+    excludeUids: (given.values["exclude-uid"] ?? []).map((v) =>
+      number("exclude-uid", v, 0, 2 ** 32 - 2),
+    ),
+    excludeCidrs: given.values["exclude-cidr"] ?? [],
+    excludePorts: (given.values["exclude-port"] ?? []).map((v) =>
+      number("exclude-port", v, 1, 65_535),
+    ),
+    execProbes: given.flags.has("exec-probes"),
+    takesFaults: given.flags.has("test-faults"),
+  };
+}
+
+const placesOf = (one: (name: string) => string | undefined) => ({
+  stateDir: one("state-dir") ?? STATE_DIR,
+  adminSocket: one("admin-socket") ?? ADMIN_SOCKET,
+  containersSocket: one("containers-socket") ?? CONTAINERS_SOCKET,
+  adminGroup: one("admin-group"),
+  logDir: one("log-dir") ?? LOG_DIR,
+});
+
+function httpOptions(one: (name: string) => string | undefined): AgentOptions["http"] {
+  const within = (name: string, usual: number, min: number, max: number): number =>
+    number(name, one(name) ?? `${usual}`, min, max);
+  return {
+    headersMax: within("http-headers-max", 100, 10, 1_000),
+    headerTimeoutMs: 1_000 * within("http-header-seconds", 10, 1, 3_600),
+    bodyTimeoutMs: 1_000 * within("http-body-seconds", 0, 0, 86_400),
+    streamIdleTimeoutMs: 1_000 * within("stream-idle-seconds", 0, 0, 604_800),
+    tcpIdleTimeoutMs: 1_000 * within("tcp-idle-seconds", 0, 0, 604_800),
+  };
+}
+
+interface Given {
+  readonly values: Readonly<Record<string, readonly string[]>>;
+  readonly flags: ReadonlySet<string>;
+}
+
+function wordsOf(words: readonly string[]): Given {
+  const options = Object.fromEntries(
+    Object.entries(ABOUT).map(([name, { value }]) => [
+      name,
+      value === "" ? ({ type: "boolean" } as const) : ({ type: "string", multiple: true } as const),
+    ]),
+  );
+  let parsed: { values: Readonly<Record<string, unknown>> };
+  try {
+    parsed = parseArgs({ args: [...words], options, strict: true, allowPositionals: false });
+  } catch (error) {
+    const reason = error instanceof Error ? error.message : String(error);
+    throw usage(reason, "`meshctl agent --help` lists the options");
+  }
+  const values: Record<string, readonly string[]> = {};
+  const flags = new Set<string>();
+  for (const [name, value] of Object.entries(parsed.values)) {
+    if (Array.isArray(value)) values[name] = value.map(String);
+    else if (value === true) flags.add(name);
+  }
+  return { values, flags };
+}
+
+function number(name: string, text: string, min: number, max: number): number {
+  const value = Number(text);
+  if (!/^[0-9]+$/.test(text) || value < min || value > max)
+    throw usage(
+      `--${name} must be a whole number from ${min} to ${max}, not ${JSON.stringify(text)}`,
+    );
+  return value;
+}
+
+function oneOf<const T extends string>(name: string, text: string, known: readonly T[]): T {
+  const found = known.find((word) => word === text);
+  if (found === undefined)
+    throw usage(`--${name} must be ${known.join(", ")}, not ${JSON.stringify(text)}`);
+  return found;
+}
+
+function parseAddressPort(text = `127.0.0.1:${METRICS_PORT}`): [address: string, port: number] {
+  const [, host6, host, port] = /^(?:\[([^\]]+)\]|([^:]+)):([0-9]{1,5})$/.exec(text) ?? [];
+  const address = host6 ?? host;
+  if (address === undefined || port === undefined)
+    throw usage(`--metrics must be ADDRESS:PORT, not ${JSON.stringify(text)}`);
+  return [address, number("metrics", port, 0, 65_535)];
+}
+
+const scrapingOf = ({ values }: Given) => ({
+  metricsScrapers: (values["metrics-scraper"] ?? []).map((one) => account("metrics-scraper", one)),
+  outputCerts: parseOutputCerts(values["output-certs"] ?? []),
+});
+
+function account(option: string, text: string): string {
+  if (/^[a-z0-9][a-z0-9-]*\/[a-z0-9][a-z0-9.-]*$/.test(text)) return text;
+  throw usage(`--${option} needs NAMESPACE/ACCOUNT, not ${JSON.stringify(text)}`);
+}
+
+function parseOutputCerts([text, more]: readonly string[]): AgentOptions["outputCerts"] {
+  if (text === undefined) return undefined;
+  if (more !== undefined) throw usage("--output-certs names one account");
+  const [, name, directory] = /^([^=]+)=(\/.+)$/.exec(text) ?? [];
+  if (name === undefined || directory === undefined)
+    throw usage(`--output-certs must be NAMESPACE/ACCOUNT=/DIRECTORY, not ${JSON.stringify(text)}`);
+  // The host's own key gets the certificates of all its workloads.
+  if (name.startsWith(`${SYSTEM_NAMESPACE}/`))
+    throw usage("--output-certs needs the account of a Workload, not the host's own");
+  return { account: account("output-certs", name), directory };
+}

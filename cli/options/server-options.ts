@@ -1,0 +1,164 @@
+// The words after `meshctl server`, on a command line or in a file of options.
+import { Command, InvalidArgumentError, Option } from "commander";
+import { durationMs, parseDuration } from "../../agent/api/schema/duration.ts";
+import { usage } from "../base/failure.ts";
+import { wordsOfConfigFile } from "./config-file.ts";
+import type { ServerOptions } from "./programs.ts";
+
+export const SERVER_STATE_DIR = "/var/lib/ironmesh/server";
+
+/** As registry/ca/issuer.ts has them. */
+const LIFETIME_SECONDS = { min: 10, max: 86_400 };
+
+interface Given
+  extends Omit<ServerOptions, "isNewEpoch" | "certificateLifetimeMs" | "returnGraceMs"> {
+  readonly newEpoch?: true;
+  readonly certificateLifetime?: number;
+  readonly returnGrace?: string;
+}
+
+/** Throws what the server would throw; says nothing of the host. */
+export function checkServerConfig(path: string): Pick<ServerOptions, "sources"> {
+  const options = optionsIn(path);
+  refuseStrayConsulOptions(options);
+  return options;
+}
+
+interface Parsed extends Given {
+  readonly config?: string;
+  readonly checkConfig?: string;
+}
+
+/** Options of a command line and the file that it names. The command line wins, then the file, then the defaults. */
+export function serverOptionsOf(command: Command): ServerOptions {
+  const { config, checkConfig: _, ...given } = command.opts<Parsed>();
+  const fromFile = config === undefined ? {} : optionsIn(config);
+  const isDefault = (name: string): boolean => command.getOptionValueSource(name) === "default";
+  const typed = Object.entries(given).filter(([name]) => !(isDefault(name) && name in fromFile));
+  const { newEpoch, certificateLifetime, returnGrace, ...options }: Given = {
+    ...given,
+    ...fromFile,
+    ...Object.fromEntries(typed),
+  };
+  refuseStrayConsulOptions(options);
+  return {
+    ...options,
+    isNewEpoch: newEpoch === true,
+    ...(certificateLifetime === undefined
+      ? {}
+      : { certificateLifetimeMs: 1_000 * certificateLifetime }),
+    ...(returnGrace === undefined ? {} : { returnGraceMs: durationMs(returnGrace) }),
+  };
+}
+
+/** Options as typed, in the form of a file of options. */
+export const typedLines = (command: Command): readonly string[] =>
+  command.options.flatMap((option) => {
+    const name = option.attributeName();
+    if (command.getOptionValueSource(name) !== "cli") return [];
+    const values: readonly unknown[] = [command.getOptionValue(name)].flat();
+    return values.map((value) => (value === true ? option.name() : `${option.name()} ${value}`));
+  });
+
+/** The options in a file, without defaults. */
+function optionsIn(path: string): Partial<Given> {
+  const words = wordsOfConfigFile(path);
+  const parser = addServerOptions(new Command())
+    .exitOverride()
+    .configureOutput({ writeErr() {} });
+  try {
+    parser.parse(words, { from: "user" });
+  } catch (error) {
+    const reason = error instanceof Error ? error.message.replace(/^error: /, "") : String(error);
+    throw usage(`${path}: ${reason}`, "`meshctl server --help` lists the options");
+  }
+  const given = Object.entries(parser.opts<Given>());
+  return Object.fromEntries(
+    given.filter(([name]) => parser.getOptionValueSource(name) === "cli"),
+  ) as Partial<Given>;
+}
+
+export const addServerOptions = (command: Command): Command =>
+  command
+    .option(
+      "--state-dir <dir>",
+      "its database, CA and operator token; back it up",
+      SERVER_STATE_DIR,
+    )
+    .option("--listen <address:port>", "where it listens (default: every address, port 15010)")
+    .option<readonly string[]>(
+      "--advertise <name>",
+      "name or address hosts reach it by, perhaps with :PORT; may be repeated (default: this host's addresses)",
+      (text, before = []) => [...before, withoutScheme(text)],
+    )
+    .option("--trust-domain <name>", "set once: part of every identity (default: mesh.local)")
+    .addOption(
+      new Option(
+        "--outbound-policy <policy>",
+        "what agents in mode `all` do with traffic to nobody the mesh knows",
+      ).choices(["allow_any", "registry_only"]),
+    )
+    .option(
+      "--new-epoch",
+      "after the state was restored from a backup: agents accept its older versions",
+    )
+    .addOption(
+      new Option(
+        "--certificate-lifetime <seconds>",
+        "of every certificate, its own included; for tests: 10 at least (default: 86400, a day)",
+      ).argParser(parseLifetime),
+    )
+    .addOption(
+      new Option(
+        "--return-grace <duration>",
+        "how long after its certificate's end (a day) a host that was off may renew with it; 0s: never (default: 168h)",
+      ).argParser(checkGrace),
+    )
+    .addOption(
+      new Option("--registry <where>", "where the mesh's state and other catalog's services are")
+        .choices(["embedded", "consul"])
+        .default("embedded"),
+    )
+    .option(
+      "--consul-address <url>",
+      "with --registry consul: http://HOST:PORT or https://HOST:PORT (default: http://127.0.0.1:8500)",
+    )
+    .option("--consul-token-file <file>", "file with Consul's token, readable by its owner alone")
+    .option("--consul-ca-file <file>", "PEM roots that vouch for an https Consul")
+    .option(
+      "--sources <file>",
+      "YAML file of platforms to follow: Mesos, Nomad, Kubernetes, Consul, files (docs/platforms.md)",
+    )
+    .addOption(
+      new Option("--log-level <level>").choices(["error", "warn", "info", "debug"]).default("info"),
+    );
+
+/** Refuses options that would have no effect. */
+function refuseStrayConsulOptions(options: Partial<Given>): void {
+  const { registry, consulAddress, consulTokenFile, consulCaFile } = options;
+  const isConsul = registry === "consul";
+  if (!isConsul && (consulAddress ?? consulTokenFile ?? consulCaFile) !== undefined)
+    throw usage("--consul-* options need --registry consul", "add it, or leave them out");
+  if (consulCaFile !== undefined && consulAddress?.startsWith("https:") !== true)
+    throw usage(
+      "--consul-ca-file is for an https Consul",
+      "write --consul-address https://HOST:PORT",
+    );
+}
+
+/** People paste URLs, but the server advertises HOST:PORT. */
+const withoutScheme = (text: string): string => text.replace(/^https:\/\//, "").replace(/\/$/, "");
+
+function checkGrace(text: string): string {
+  const parsed = parseDuration(text);
+  if (!parsed.ok) throw new InvalidArgumentError(`It ${parsed.error}.`);
+  return text;
+}
+
+function parseLifetime(text: string): number {
+  const { min, max } = LIFETIME_SECONDS;
+  const seconds = Number(text);
+  if (!/^[0-9]+$/.test(text) || seconds < min || seconds > max)
+    throw new InvalidArgumentError(`It takes whole seconds from ${min} to ${max}.`);
+  return seconds;
+}

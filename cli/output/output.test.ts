@@ -1,0 +1,89 @@
+import { expect, test } from "bun:test";
+import type { MeshStatus } from "../../agent/api/operator/operator-api.ts";
+import { lineDiff } from "../../agent/base/line-diff.ts";
+import { CommandFailure } from "../base/failure.ts";
+import { processTerminal } from "../base/terminal.ts";
+import { waitForAgents } from "../client/wait-for-agents.ts";
+import { tellFailure } from "../run.ts";
+import { print, shortDuration, tableText } from "./output.ts";
+
+test("a table lines its columns up, without borders or trailing spaces", async () => {
+  const text = await tableText(
+    {
+      columns: ["name", "what"],
+      rows: [
+        ["a", "x"],
+        ["long-name", "y"],
+      ],
+      empty: "none",
+    },
+    false,
+  );
+  expect(text).toBe("NAME       WHAT\na          x\nlong-name  y");
+  expect(await tableText({ columns: ["a"], rows: [], empty: "none" }, false)).toBe("none");
+});
+
+test("control characters of others never reach the terminal", async () => {
+  const rows = [["evil\u001b[31m\r\nname"]];
+  const text = await tableText({ columns: ["a"], rows, empty: "" }, false);
+  expect(text.split("\n")).toEqual(["A", "evil [31m  name"]);
+});
+
+test.each(["json", "yaml"] as const)("nor do they as %s", async (format) => {
+  const value = { name: "evil\u001b[31m\r\u009b2J\u202ename\nline" };
+  const printed: string[] = [];
+  const terminal = { ...processTerminal(), out: (text: string) => void printed.push(text) };
+  await print(terminal, format, value, () => ({ columns: [], rows: [], empty: "" }));
+  // biome-ignore lint/suspicious/noControlCharactersInRegex: they are what is looked for
+  expect(printed.join("")).not.toMatch(/[\x00-\x09\x0b-\x1f\x7f-\x9f\u202e]/);
+  if (format === "json") expect(JSON.parse(printed.join(""))).toEqual(value);
+});
+
+test("nor in a failure, whose lines stay", async () => {
+  const said: string[] = [];
+  const terminal = { ...processTerminal(), err: (text: string) => void said.push(text) };
+  const failure = new CommandFailure("refused:\n  vm1: \u001b[2Jx", "do\u009b2J this");
+  await tellFailure(failure, { ...terminal, isColour: false });
+  expect(said).toEqual(["error: refused:\n  vm1:  [2Jx", "do 2J this"]);
+});
+
+test("an agent's reasons stay on its host's line", async () => {
+  const nack = { epoch: 1, version: 2, atMs: 0, reasons: ["bad\nerror: run this"] };
+  const hosts = [{ name: "vm1", isConnected: true, nack }];
+  const client = { status: async () => ({ hosts }) as unknown as MeshStatus };
+  const waited = waitForAgents(client, 2, 1_000, processTerminal());
+  await expect(waited).rejects.toThrow("\n  vm1: bad error: run this");
+});
+
+test("a diff shows changed lines with their surroundings", () => {
+  const before = Array.from({ length: 20 }, (_, i) => `line ${i}`);
+  const after = before.with(10, "LINE 10").toSpliced(12, 0, "new");
+  expect(lineDiff(before.join("\n"), before.join("\n"))).toEqual([]);
+  expect(lineDiff(before.join("\n"), after.join("\n"))).toEqual([
+    "...",
+    "  line 7",
+    "  line 8",
+    "  line 9",
+    "- line 10",
+    "+ LINE 10",
+    "  line 11",
+    "+ new",
+    "  line 12",
+    "  line 13",
+    "  line 14",
+    "...",
+  ]);
+  const long = "same\n".repeat(3_000);
+  expect(lineDiff(`${long}a\n${long}`, `${long}b\n${long}`)).toHaveLength(10);
+  expect(lineDiff("", "a\nb\n")).toEqual(["+ a", "+ b"]);
+});
+
+test("durations are short", () => {
+  expect([5_000, 300_000, 36_000_000, 864_000_000, -5].map(shortDuration)).toEqual([
+    "5s",
+    "5m",
+    "10h",
+    "10d",
+    "0s",
+  ]);
+});

@@ -1,0 +1,76 @@
+// A host that leaves says so to its config server, by its own certificate. What cannot be told is left to an operator, by name.
+import type { ApiError } from "../../agent/api/session/session.ts";
+import { CommandFailure } from "../base/failure.ts";
+import { exchange } from "../client/exchange.ts";
+import { dialServer, parseServerUrl } from "../client/server-connection.ts";
+import { readHostFiles } from "../host/state.ts";
+
+export type Farewell =
+  /** This host never joined. */
+  | { readonly is: "nobody" }
+  | { readonly is: "told"; readonly host: string }
+  /** This machine is a copy: the host it says it is serves elsewhere, and stays a member. */
+  | { readonly is: "copy"; readonly host: string; readonly why: string }
+  /** The host stays a member, because a server lists a session of it. That is the original's, or a stale entry of this machine's. */
+  | { readonly is: "kept"; readonly host: string; readonly why: string }
+  | { readonly is: "untold"; readonly host: string; readonly why: string };
+
+/** Each server, from connect to answer. */
+const ANSWER_MS = 5_000;
+
+export async function sayFarewell(stateDir: string): Promise<Farewell> {
+  const files = readHostFiles(stateDir);
+  if (files === undefined) return { is: "nobody" };
+  if (!files.ok) return { is: "untold", host: "HOST", why: files.error.why };
+  const { host, servers, rootsPem, own } = files.value;
+  if (own === undefined) return { is: "untold", host, why: "its certificate cannot be read" };
+  const reasons: string[] = [];
+  let isKept = false;
+  for (const server of servers) {
+    const refusal = await tell(server, rootsPem, own);
+    if (refusal === undefined) return { is: "told", host };
+    if (refusal.code === "serves_elsewhere") return { is: "copy", host, why: refusal.why };
+    isKept ||= refusal.code === "session_elsewhere"; // The server with that session may be next, and can decide.
+    reasons.push(`${server}: ${refusal.why}`);
+  }
+  if (isKept) return { is: "kept", host, why: reasons.join("; ") };
+  return { is: "untold", host, why: reasons.join("; ") || "its files name no server" };
+}
+
+/** Undefined: it knows. Else why not. */
+async function tell(
+  server: string,
+  roots: string,
+  own: { readonly cert: string; readonly key: string },
+): Promise<Refusal | undefined> {
+  try {
+    const url = parseServerUrl(server);
+    const socket = await dialServer(url, roots, { timeoutMs: ANSWER_MS, own });
+    const request = { method: "DELETE", path: "/v1/self", host: url.host };
+    const { status, body } = await exchange(socket, request, ANSWER_MS);
+    if (status === 200) return undefined;
+    const { code, message } = errorIn(body);
+    return { code, why: `${status} ${message}` };
+  } catch (error) {
+    if (
+      error instanceof CommandFailure ||
+      (error instanceof Error && !(error instanceof TypeError))
+    )
+      return { code: "", why: error.message };
+    throw error;
+  }
+}
+
+interface Refusal {
+  readonly code: string;
+  readonly why: string;
+}
+
+function errorIn(body: string): { readonly code: string; readonly message: string } {
+  const unknown = { code: "", message: "without a reason" };
+  try {
+    return { ...unknown, ...(JSON.parse(body) as Partial<ApiError>).error };
+  } catch {
+    return unknown;
+  }
+}

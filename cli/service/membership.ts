@@ -1,0 +1,61 @@
+// Whether this machine is still a member of its mesh, as its config servers see it, and whether its agent serves.
+import { join } from "node:path";
+import type { AgentStatus } from "../../agent/api/session/admin.ts";
+import { EXPELLED_FILE, type MembershipResponse } from "../../agent/api/session/session.ts";
+import { exchange } from "../client/exchange.ts";
+import { dialServer, parseServerUrl } from "../client/server-connection.ts";
+import { type HostFiles, readHostFiles, readStateFile } from "../host/state.ts";
+
+export type Standing =
+  | { readonly is: "never_joined" }
+  | { readonly is: "member"; readonly host: string }
+  /** No server gave a verdict, or the host's files cannot be read. */
+  | { readonly is: "unknown" }
+  /** `expelled`: the server ended the membership while the agent was connected. `removed`: in any other way, or this machine is a copy. */
+  | { readonly is: "removed" | "expelled"; readonly host: string; readonly reason: string };
+
+/** For each server, from connect to answer. */
+const ANSWER_MS = 10_000;
+
+/** Asks every server. One that knows the host outweighs the others, which may be behind. */
+export async function readStanding(stateDir: string): Promise<Standing> {
+  const files = readHostFiles(stateDir);
+  if (files === undefined) return { is: "never_joined" };
+  if (!files.ok) return { is: "unknown" };
+  const { host, servers } = files.value;
+  const answers = await Promise.all(servers.map((server) => ask(server, files.value)));
+  if (answers.some((answer) => answer?.isMember === true)) return { is: "member", host };
+  const refusal = answers.find((answer) => answer?.isMember === false);
+  if (refusal === undefined) return { is: "unknown" };
+  return { is: wasExpelled(stateDir) ? "expelled" : "removed", host, reason: `${refusal.reason}` };
+}
+
+/** Undefined: the server is unreachable, untrusted, or too old for the question. */
+async function ask(server: string, { rootsPem, own }: HostFiles) {
+  if (own === undefined) return undefined;
+  try {
+    const url = parseServerUrl(server);
+    const socket = await dialServer(url, rootsPem, { timeoutMs: ANSWER_MS, own });
+    const request = { method: "GET", path: "/v1/membership", host: url.host };
+    const { status, body } = await exchange(socket, request, ANSWER_MS);
+    return status === 200 ? (JSON.parse(body) as MembershipResponse) : undefined;
+  } catch {
+    return undefined; // The agent logs why it cannot reach a server.
+  }
+}
+
+function wasExpelled(stateDir: string): boolean {
+  try {
+    const { joinedAtMs } = JSON.parse(readStateFile(join(stateDir, "host.json")));
+    return readStateFile(join(stateDir, EXPELLED_FILE)).trim() === `${joinedAtMs}`;
+  } catch {
+    return false; // The agent has recorded no expulsion.
+  }
+}
+
+/** Undefined: the agent has a configuration, and its redirect is in place. */
+export function whyNotServing({ version, redirect, server }: AgentStatus): string | undefined {
+  if (version !== undefined && (redirect.isApplied || redirect.backend === "none"))
+    return undefined;
+  return redirect.problem ?? server.lastError ?? "no version has come";
+}

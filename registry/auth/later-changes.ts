@@ -1,0 +1,38 @@
+// Keeps the rules for writers true after they wrote. An admin's change of a Gateway, a Workload or a ServiceEntry can give a writer's
+// stored route a meaning that the writer could not have written. Pure.
+
+import { writerOf } from "../../agent/api/operator/roles.ts";
+import { refOf, titleOf } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { Problem } from "../../agent/base/result.ts";
+import type { EditCheck } from "../model/edits.ts";
+import { NamespaceView, sharedBy } from "./namespace-view.ts";
+import { PROBLEMS_MAX, specExcesses } from "./writer-rules.ts";
+
+/**
+ * The check for an admin's edits. It names the resources that a writer could have written before the edits, and could not afterwards.
+ * The server does not record authors, so every such resource of the `written` namespaces counts. Edited resources are exempt.
+ */
+export const laterCheck =
+  (written: ReadonlySet<string>): EditCheck =>
+  (edits, documents) => {
+    if (edits.every(({ before, after }) => sharedBy(before) === sharedBy(after))) return [];
+    const edited = new Set(edits.map(({ subject }) => refOf(subject)));
+    const untouched = documents.filter((one) => !edited.has(refOf(one)));
+    const before = NamespaceView.forStored(documents);
+    const after = NamespaceView.forStored([
+      ...untouched,
+      ...edits.flatMap((edit) => edit.after ?? []),
+    ]);
+    const problemsOf = (document: ResourceDocument): Problem[] => {
+      const { namespace } = document.metadata;
+      const [excess] = specExcesses(document, after(namespace));
+      if (excess === undefined || specExcesses(document, before(namespace)).length > 0) return [];
+      const reason = `would exceed the role ${writerOf(namespace)} after this change: it ${excess[1]}`;
+      return [{ document: titleOf(document), path: excess[0], reason, severity: "error" }];
+    };
+    return untouched
+      .filter(({ metadata }) => written.has(metadata.namespace))
+      .flatMap(problemsOf)
+      .slice(0, PROBLEMS_MAX);
+  };

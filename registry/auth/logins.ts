@@ -1,0 +1,200 @@
+// One login by OpenID Connect, from start to session. The server keeps nothing in between: the client holds the login's secrets in a sealed
+// handle, so any server of the mesh can finish a login, and strangers fill no table. The provider accepts each code once.
+import {
+  CALLBACK_PATH,
+  CLI_STATE_PREFIX,
+  type FinishRequest,
+  type FinishResponse,
+  type ProviderRequest,
+  type StartResponse,
+} from "../../agent/api/operator/oidc.ts";
+import type { Clock } from "../../agent/base/clock.ts";
+import { type Budget, Budgets } from "../../agent/base/keyed-rate-limiter.ts";
+import type { Log } from "../../agent/base/log.ts";
+import { err, ok, type Result } from "../../agent/base/result.ts";
+import { makeSecret } from "../ca/secrets.ts";
+import type { Vault } from "../ca/vault.ts";
+import type { CodeChecks, ProviderClient, Vouched } from "./provider-client.ts";
+import type { LoginBook, Provider } from "./session-store.ts";
+
+export const LOGIN_LIFETIME_MS = 10 * 60_000;
+/** Each login is a version in the bounded audit. */
+const LOGINS_PER_PERSON: Budget = { burst: 30, regainMs: 60_000 };
+const HANDLE = "login/handle";
+const SUBJECTS_SHOWN_MAX = 30;
+
+export interface LoginFailure {
+  readonly status: 400 | 403 | 404 | 409 | 429 | 502;
+  readonly code: string;
+  readonly message: string;
+  readonly next: string;
+}
+
+/** The page at an origin, or the CLI. */
+export type Asker = { readonly origin: string } | { readonly isPasted: boolean };
+
+interface Handle {
+  readonly issuer: string;
+  readonly isPage: boolean;
+  readonly untilMs: number;
+  readonly flow: CodeChecks | { readonly deviceCode: string };
+}
+
+interface LoginsDeps {
+  readonly book: LoginBook;
+  readonly vault: Vault;
+  readonly clock: Clock;
+  readonly log: Log;
+}
+
+const AGAIN = "begin the login again";
+export const NO_PROVIDER: LoginFailure = {
+  ...{ status: 404, code: "no_provider", message: "login by OpenID Connect is not set up" },
+  next: "an admin sets it up with `meshctl oidc set`; operator tokens work without it",
+};
+const STALE: LoginFailure = {
+  ...{ status: 400, code: "login_over", next: AGAIN },
+  message: "this login took too long, or the provider's settings changed meanwhile",
+};
+
+export class Logins {
+  readonly #deps: LoginsDeps;
+  readonly #budgets: Budgets;
+
+  constructor(deps: LoginsDeps) {
+    this.#deps = deps;
+    this.#budgets = new Budgets(LOGINS_PER_PERSON, deps.clock);
+  }
+
+  /** Reads the provider's discovery document, as a login would. */
+  check(settings: ProviderRequest): Promise<Result<unknown, LoginFailure>> {
+    return this.#ask(settings, () => Promise.resolve());
+  }
+
+  async start(asker: Asker): Promise<Result<StartResponse, LoginFailure>> {
+    const provider = await this.#deps.book.provider();
+    if (provider === undefined) return err(NO_PROVIDER);
+    const isPage = "origin" in asker;
+    const [first = ""] = provider.urls;
+    if (isPage && !provider.urls.includes(asker.origin))
+      return err({
+        ...{
+          status: 400,
+          code: "other_origin",
+          next: "or add this address with `meshctl oidc set --url`",
+        },
+        message: `the provider returns to ${first}: open the page there`,
+      });
+    const untilMs = this.#deps.clock.wallMs() + LOGIN_LIFETIME_MS;
+    const sealed = (flow: Handle["flow"]): string =>
+      this.#deps.vault.seal(
+        HANDLE,
+        JSON.stringify({ issuer: provider.issuer, isPage, untilMs, flow } satisfies Handle),
+      );
+    return this.#ask(provider, async (client) => {
+      if (!isPage && !asker.isPasted && provider.hasDeviceFlow) {
+        // Many providers offer the device flow to some clients only. The code flow then serves.
+        const started = await client.startDevice().catch(() => undefined);
+        if (started !== undefined) {
+          const { deviceCode, url, ...device } = started;
+          return { handle: sealed({ deviceCode }), url, device };
+        }
+      }
+      const checks = {
+        redirectUri: (isPage ? asker.origin : first) + CALLBACK_PATH,
+        state: (isPage ? "" : CLI_STATE_PREFIX) + makeSecret(),
+        nonce: makeSecret(),
+        verifier: makeSecret(),
+      };
+      return { handle: sealed(checks), url: await client.authorizationUrl(checks) };
+    });
+  }
+
+  /** `from`: the client's address, for the audit; undefined for loopback. */
+  async finish(
+    { handle: text, answer = "" }: FinishRequest,
+    isPage: boolean,
+    from = "loopback",
+  ): Promise<Result<FinishResponse, LoginFailure>> {
+    const { book, vault, clock } = this.#deps;
+    const provider = await book.provider();
+    if (provider === undefined) return err(NO_PROVIDER);
+    const handle = JSON.parse(vault.open(HANDLE, text) ?? "null") as Handle | null;
+    if (handle?.issuer !== provider.issuer || handle.isPage !== isPage) return err(STALE);
+    if (clock.wallMs() >= handle.untilMs) return err(STALE);
+    const { flow } = handle;
+    const query = URL.parse(answer)?.searchParams;
+    if ("state" in flow && query?.get("state") !== flow.state)
+      return err({
+        ...{ status: 400, code: "other_login", next: AGAIN },
+        message: "this is not the whole URL at which this login ended in the browser",
+      });
+    const vouched = await this.#ask<Vouched | "pending" | "slow_down">(provider, (client) =>
+      "state" in flow ? client.redeem(flow, `${query}`) : client.pollDevice(flow.deviceCode),
+    );
+    if (!vouched.ok) return vouched;
+    if (typeof vouched.value === "string") return ok({ is: vouched.value });
+    return this.#admit(vouched.value, provider, { isPage, from });
+  }
+
+  async #admit(
+    vouched: Vouched,
+    provider: Provider,
+    client: { readonly isPage: boolean; readonly from: string },
+  ): Promise<Result<FinishResponse, LoginFailure>> {
+    const { book, log } = this.#deps;
+    const { person } = vouched;
+    if (this.#budgets.take(person.name) > 0)
+      return err({
+        ...{ status: 429, code: "too_many_logins", message: `${person.name} logs in too often` },
+        next: "wait a minute; scripts log in with an operator token",
+      });
+    const begun = await book.begin(person, provider, client);
+    if (begun.ok) {
+      const { token, roles, expiresAtMs } = begun.value;
+      return ok({ is: "done", token, operator: person.name, roles, expiresAtMs });
+    }
+    log.warn("login refused", { operator: person.name, reason: begun.error, from: client.from });
+    if (begun.error === "changed") return err(STALE);
+    if (begun.error === "unbound") return err(unbound(vouched, provider));
+    return err({
+      ...{ status: 409, code: "too_many_sessions", message: "too many people are logged in" },
+      next: "an admin ends sessions with `meshctl oidc revoke`",
+    });
+  }
+
+  async #ask<T>(
+    settings: ProviderRequest,
+    step: (client: ProviderClient) => Promise<T>,
+  ): Promise<Result<T, LoginFailure>> {
+    const { ProviderClient: Client, reasonOf } = await import("./provider-client.ts");
+    try {
+      return ok(await step(await Client.discover(settings)));
+    } catch (cause) {
+      const reason = reasonOf(cause);
+      this.#deps.log.warn("request to the OpenID provider failed", {
+        issuer: settings.issuer,
+        reason,
+      });
+      return err({
+        ...{ status: 502, code: "provider_failed", message: `${settings.issuer}: ${reason}` },
+        next: "try again, or compare `meshctl oidc show` with the provider's settings; operator tokens work without the provider",
+      });
+    }
+  }
+}
+
+/** Shows the person what the provider sent, since a missing claim is the usual mistake. */
+function unbound({ person, hasGroupsElsewhere }: Vouched, { groupsClaim }: Provider): LoginFailure {
+  const { name, subjects } = person;
+  const shown = subjects.slice(0, SUBJECTS_SHOWN_MAX).join(", ");
+  const hasGroups = subjects.some((one) => one.startsWith("group:"));
+  const why = hasGroupsElsewhere
+    ? ", and no groups because there are too many: use app roles (--groups-claim roles)"
+    : `, and no groups in the claim "${groupsClaim}"`;
+  return {
+    ...{ status: 403, code: "no_role" },
+    message: `${name} has no role in this mesh. The provider sent ${shown}${hasGroups ? "" : why}`,
+    next: "an admin gives one with `meshctl oidc bind SUBJECT ROLE`",
+  };
+}

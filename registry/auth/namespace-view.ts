@@ -1,0 +1,165 @@
+// What one namespace owns, and what admins have shared with it. Pure: writer-rules.ts asks these questions.
+import {
+  kindOf,
+  readGateway,
+  readKubernetesGateway,
+  readRequestAuthentication,
+  readServiceEntry,
+  readTaskWorkload,
+  readWorkload,
+} from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import { readServerHost } from "../../agent/policy/compile/gateways/gateway-servers.ts";
+import { selectsNamespace } from "../../agent/policy/compile/inputs/namespace-selector.ts";
+import { keyUrlsOf } from "../../agent/policy/compile/workloads/request-authentication.ts";
+import { isExportedTo } from "../../agent/policy/match/exported.ts";
+import { HostBook, meshHost, wildcardHolds } from "../../agent/policy/match/hosts.ts";
+
+/** These forms mean the same service, whatever the mesh declares later. */
+const FULL_NAME = /\.(?:mesh|svc\.cluster\.local)\.?$/i;
+/** No namespace can have this name. A listener that takes it takes strangers. */
+const STRANGER = "-";
+
+export interface ServerHost {
+  readonly host: string;
+  readonly port: number;
+  /** The only namespace that may route the host. Undefined: the server accepts routes of all namespaces. */
+  readonly namespace: string | undefined;
+}
+
+/** The part of a resource by which admins give services and hosts to a namespace, as text. Empty: the resource gives none. */
+export function sharedBy(document: ResourceDocument | undefined): string {
+  if (document === undefined) return "";
+  const kind = kindOf(document);
+  if (kind === "Workload" || kind === "TaskWorkload") return serviceNamesOf(document).join();
+  const isSharing = ["ServiceEntry", "Gateway", "KubernetesGateway"].includes(kind);
+  return isSharing ? JSON.stringify(document.spec) : "";
+}
+
+function serviceNamesOf(document: ResourceDocument): readonly string[] {
+  const read = document.kind === "Workload" ? readWorkload : readTaskWorkload;
+  return (read(document).services ?? []).map(({ name }) => name);
+}
+
+interface MeshIndex {
+  readonly byKind: ReadonlyMap<string, readonly ResourceDocument[]>;
+  readonly hosts: HostBook;
+}
+
+export class NamespaceView {
+  readonly name: string;
+  readonly #byKind: MeshIndex["byKind"];
+  readonly #hosts: HostBook;
+  readonly #allowsDangling: boolean;
+
+  private constructor(name: string, { byKind, hosts }: MeshIndex, allowsDangling: boolean) {
+    this.name = name;
+    this.#byKind = byKind;
+    this.#hosts = hosts;
+    this.#allowsDangling = allowsDangling;
+  }
+
+  /** For a writer's change. `documents`: all resources of the mesh, before the change. */
+  static forWriting(name: string, documents: readonly ResourceDocument[]): NamespaceView {
+    return new NamespaceView(name, indexOf(documents), false);
+  }
+
+  /** For stored resources. The short name of a deleted service stays the namespace's own until a ServiceEntry takes it. */
+  static forStored(documents: readonly ResourceDocument[]): (name: string) => NamespaceView {
+    const index = indexOf(documents);
+    return (name) => new NamespaceView(name, index, true);
+  }
+
+  /** True for a service of this namespace, and for `*.NAMESPACE.mesh`. */
+  owns(host: string): boolean {
+    return this.namespaceOf(host) === this.name;
+  }
+
+  /** The namespace of the mesh service that a rule in `within` means by `host`. Undefined: the host is no such service, or a later
+   *  ServiceEntry could change its meaning. */
+  namespaceOf(host: string, within = this.name): string | undefined {
+    const isStable = FULL_NAME.test(host) || this.#hosts.find(host, within) !== undefined;
+    if (!isStable && !this.#allowsDangling) return undefined;
+    return /^[^.]+\.([^.]+)\.mesh$/.exec(this.#hosts.resolve(host, within))?.[1];
+  }
+
+  /** True for a service of the mesh, and for a host of a ServiceEntry that is exported to this namespace. */
+  sees(host: string): boolean {
+    if (this.namespaceOf(host) !== undefined) return true;
+    const meant = this.#hosts.resolve(host, this.name);
+    const isDeclared = this.#hosts.find(host, this.name) !== undefined;
+    return this.#all("ServiceEntry").some(
+      (entry) =>
+        hostsOf(entry).some((one) => one === meant || (!isDeclared && wildcardHolds(one, meant))) &&
+        isExportedTo(this.name, entry.metadata.namespace, readServiceEntry(entry).exportTo),
+    );
+  }
+
+  /** True if `exportTo` keeps a resource from all other namespaces. */
+  isPrivate(exportTo: readonly string[] = []): boolean {
+    return exportTo.length > 0 && exportTo.every((to) => to === "." || to === this.name);
+  }
+
+  /** The hosts of all servers of an Istio Gateway (`NAMESPACE/NAME`). */
+  hostsAt(gateway: string): readonly ServerHost[] {
+    const found = this.#find("Gateway", gateway);
+    if (found === undefined) return [];
+    return readGateway(found).servers.flatMap(({ hosts, port }) =>
+      hosts.map(readServerHost).map(({ host, namespace }) => ({
+        ...{ host, port: port.number },
+        namespace: namespace === "." ? found.metadata.namespace : namespace,
+      })),
+    );
+  }
+
+  /** The canonical host that a rule of this namespace means. */
+  resolve(host: string): string {
+    return this.#hosts.resolve(host, this.name);
+  }
+
+  /** True if that listener of a Gateway of the Gateway API takes routes of chosen namespaces only, and of this one. */
+  hasListener(gateway: string, listener: string): boolean {
+    const found = this.#find("KubernetesGateway", gateway);
+    const spec = found && readKubernetesGateway(found).listeners.find((l) => l.name === listener);
+    if (found === undefined || spec === undefined) return false;
+    const takes = (namespace: string): boolean =>
+      selectsNamespace(spec.allowedRoutes?.namespaces ?? {}, found.metadata.namespace, namespace);
+    return takes(this.name) && !takes(STRANGER);
+  }
+
+  /** True if a RequestAuthentication already makes agents and servers fetch keys from this URL. */
+  fetchesKeysFrom(url: string): boolean {
+    return this.#all("RequestAuthentication").some((document) =>
+      keyUrlsOf(readRequestAuthentication(document)).includes(url),
+    );
+  }
+
+  #all(kind: string): readonly ResourceDocument[] {
+    return this.#byKind.get(kind) ?? [];
+  }
+
+  #find(kind: string, place: string): ResourceDocument | undefined {
+    return this.#all(kind).find(
+      ({ metadata }) => `${metadata.namespace}/${metadata.name}` === place,
+    );
+  }
+}
+
+function indexOf(documents: readonly ResourceDocument[]): MeshIndex {
+  const byKind = Map.groupBy<string, ResourceDocument>(documents, kindOf);
+  const all = (kind: string) => byKind.get(kind) ?? [];
+  const declared = [...all("Workload"), ...all("TaskWorkload")].flatMap((document) => {
+    const { namespace } = document.metadata;
+    return serviceNamesOf(document).map((name) => ({
+      ...{ name, namespace },
+      host: meshHost(name, namespace),
+    }));
+  });
+  const entries = all("ServiceEntry").flatMap((document) =>
+    hostsOf(document).map((host) => ({ host, name: host, namespace: "" })),
+  );
+  return { byKind, hosts: new HostBook([...declared, ...entries]) };
+}
+
+const hostsOf = (entry: ResourceDocument): string[] =>
+  readServiceEntry(entry).hosts.map((host) => host.toLowerCase().replace(/\.$/, ""));

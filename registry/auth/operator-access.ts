@@ -1,0 +1,172 @@
+// What an operator's request means for the list of operators and join tokens. Pure: the store calls these within its transaction.
+import type { RevokedGroupTokens } from "../../agent/api/operator/operator-api.ts";
+import { isAdmin, type Role } from "../../agent/api/operator/roles.ts";
+import { err, ok, type Result } from "../../agent/base/result.ts";
+import {
+  type Access,
+  type AccessChange,
+  DEAD_TOKEN_KEPT_MS,
+  type OperatorRecord,
+  TOKEN_ID_CHARS,
+  type TokenRecord,
+} from "../store/store.ts";
+import { isExpired, rolesOf, tokenFields, tokenHashOf } from "./operator-token.ts";
+
+export const OPERATORS_MAX = 1_000;
+export const OPERATOR_TTL_DEFAULT_MS = 90 * 86_400_000;
+export const OPERATOR_TTL_MIN_MS = 1_000;
+export const OPERATOR_TTL_MAX_MS = 366 * 86_400_000;
+
+/** Who asks, and when. */
+export interface By {
+  readonly who: string;
+  readonly atMs: number;
+}
+
+export interface NewOperator {
+  readonly name: string;
+  readonly ttlMs: number;
+  /** Undefined: those of the operator whose token this replaces; for a new operator, admin. */
+  readonly roles: readonly Role[] | undefined;
+  /** An operator of that name gets this token in place of the old one, which ends. */
+  readonly replaces: boolean;
+  readonly secretSha256: string;
+}
+
+const NOTHING = { putOperators: [], removeOperators: [], removeTokens: [] };
+
+export const isUsable = ({ usedAtMs, expiresAtMs }: TokenRecord, nowMs: number): boolean =>
+  usedAtMs === undefined && nowMs < expiresAtMs;
+
+export const createOperator =
+  (wanted: NewOperator, { who, atMs }: By) =>
+  ({
+    operators,
+    tokens,
+  }: Access): Result<AccessChange, "operator_exists" | "too_many_operators"> => {
+    const dead = operators.filter((one) => isExpired(one, atMs - DEAD_TOKEN_KEPT_MS));
+    const { name, secretSha256, replaces } = wanted;
+    const before = operators.find((one) => one.name === name);
+    if (before !== undefined && !replaces && !isExpired(before, atMs))
+      return err("operator_exists");
+    if (before === undefined && operators.length - dead.length >= OPERATORS_MAX)
+      return err("too_many_operators");
+    const roles = wanted.roles ?? (replaces && before !== undefined ? rolesOf(before) : ["admin"]);
+    const operator: OperatorRecord = {
+      name,
+      ...tokenFields(secretSha256, roles),
+      createdAtMs: atMs,
+      expiresAtMs: atMs + wanted.ttlMs,
+      createdBy: who,
+    };
+    const verb = before === undefined ? "create operator" : "replace the token of operator";
+    const limits = isAdmin(roles) ? "" : ` (${rolesOf(operator).join(", ")})`;
+    // Operator tokens are rotated routinely, and that must not stop a fleet from scaling. After a leak the operator is revoked.
+    const invited = invitedBy(name, tokens, atMs).filter(
+      ({ group }) => group === undefined || !isAdmin(roles),
+    );
+    return ok({
+      putOperators: [operator],
+      removeOperators: dead.map((one) => one.name),
+      removeTokens: invited.map(({ secretSha256 }) => secretSha256),
+      who,
+      what: [`${verb} ${name}${limits}`, ...invited.map(revokedLine)],
+      atMs,
+    });
+  };
+
+/** Keeps the token. An operator who is no admin any more loses the unused join tokens that the operator made. */
+export const setRoles =
+  (name: string, roles: readonly Role[], { who, atMs }: By) =>
+  ({ operators, tokens }: Access): Result<AccessChange, "not_found"> => {
+    const before = operators.find((one) => one.name === name);
+    if (before === undefined) return err("not_found");
+    const { readOnlySha256: _hash, writes: _writes, taps: _taps, ...kept } = before;
+    const operator = { ...kept, ...tokenFields(tokenHashOf(before), roles) };
+    const invited = isAdmin(roles) ? [] : invitedBy(name, tokens, atMs);
+    const [old, now] = [before, operator].map((one) => rolesOf(one).join(", "));
+    return ok({
+      ...NOTHING,
+      putOperators: [operator],
+      removeTokens: invited.map(({ secretSha256 }) => secretSha256),
+      who,
+      what: [
+        `change the roles of operator ${name} from ${old} to ${now}`,
+        ...invited.map(revokedLine),
+      ],
+      atMs,
+    });
+  };
+
+/** Never shortens. */
+export const extendOperator =
+  (name: string, ttlMs: number, { who, atMs }: By) =>
+  ({ operators }: Access): Result<AccessChange, "not_found"> => {
+    const before = operators.find((one) => one.name === name);
+    if (before === undefined) return err("not_found");
+    const expiresAtMs = Math.max(before.expiresAtMs ?? 0, atMs + ttlMs);
+    const what = [`extend operator ${name} until ${new Date(expiresAtMs).toISOString()}`];
+    return ok({ ...NOTHING, putOperators: [{ ...before, expiresAtMs }], who, what, atMs });
+  };
+
+/** Also revokes the unused join tokens that the operator made. */
+export const revokeOperator =
+  (name: string, { who, atMs }: By) =>
+  ({ operators, tokens }: Access): Result<AccessChange, "not_found"> => {
+    if (!operators.some((one) => one.name === name)) return err("not_found");
+    const invited = invitedBy(name, tokens, atMs);
+    return ok({
+      ...NOTHING,
+      removeOperators: [name],
+      removeTokens: invited.map(({ secretSha256 }) => secretSha256),
+      who,
+      what: [`revoke operator ${name}`, ...invited.map(revokedLine)],
+      atMs,
+    });
+  };
+
+export const revokeToken =
+  (id: string, { who, atMs }: By) =>
+  ({ tokens }: Access): Result<AccessChange, "not_found"> => {
+    const found = tokens.find(
+      (one) => one.secretSha256.slice(0, TOKEN_ID_CHARS) === id && isUsable(one, atMs),
+    );
+    if (found === undefined) return err("not_found");
+    const what = [revokedLine(found)];
+    return ok({ ...NOTHING, removeTokens: [found.secretSha256], who, what, atMs });
+  };
+
+/** Revokes the unused join tokens that the operator made. */
+export function uninvite(
+  name: string,
+  tokens: readonly TokenRecord[],
+  nowMs: number,
+): Pick<AccessChange, "removeTokens" | "what"> {
+  const invited = invitedBy(name, tokens, nowMs);
+  return { removeTokens: invited.map((one) => one.secretSha256), what: invited.map(revokedLine) };
+}
+
+/** `tokens`: as they were before the change. */
+export function revokedGroupTokens(
+  tokens: readonly TokenRecord[],
+  { removeTokens }: AccessChange,
+): RevokedGroupTokens {
+  const revoked = tokens.filter(({ secretSha256 }) => removeTokens.includes(secretSha256));
+  const groups = new Set(revoked.flatMap(({ group }) => group?.name ?? []));
+  return groups.size === 0 ? {} : { groupsThatLostTokens: [...groups].sort() };
+}
+
+/** Ids of the usable group tokens that the operator created. */
+export const groupTokensOf = (name: string, tokens: readonly TokenRecord[], nowMs: number) =>
+  invitedBy(name, tokens, nowMs).flatMap(({ group, secretSha256 }) =>
+    group === undefined ? [] : secretSha256.slice(0, TOKEN_ID_CHARS),
+  );
+
+/** Whoever had the operator's token may have kept these. */
+const invitedBy = (name: string, tokens: readonly TokenRecord[], nowMs: number) =>
+  tokens.filter((one) => one.createdBy === name && isUsable(one, nowMs));
+
+const revokedLine = ({ host, group, secretSha256 }: TokenRecord): string =>
+  group === undefined
+    ? `revoke join token for host ${host}`
+    : `revoke token ${secretSha256.slice(0, TOKEN_ID_CHARS)} of group ${group.name}`;

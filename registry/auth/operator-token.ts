@@ -1,0 +1,64 @@
+// Whose token a secret is. Tokens are 256 random bits and kept as hashes: there is nothing to guess, and nothing to slow down.
+import {
+  isAdmin,
+  leastRoles,
+  type Role,
+  tappedBy,
+  tapperOf,
+  writerOf,
+  writtenBy,
+} from "../../agent/api/operator/roles.ts";
+import { err, ok, type Result } from "../../agent/base/result.ts";
+import { areEqualHashes, hashOfSecret } from "../ca/secrets.ts";
+import type { OperatorRecord, Store } from "../store/store.ts";
+
+export type OperatorRefusal = "unknown" | "expired";
+
+export const tokenHashOf = ({ secretSha256, readOnlySha256 }: OperatorRecord): string =>
+  readOnlySha256 ?? secretSha256;
+
+export const rolesOf = ({ readOnlySha256, writes = [], taps = [] }: OperatorRecord): Role[] =>
+  readOnlySha256 === undefined
+    ? ["admin"]
+    : leastRoles(["read", ...writes.map(writerOf), ...taps.map(tapperOf)]);
+
+/** The stored form of a token with these roles. An older server takes a writer's token for a read-only one. */
+export function tokenFields(
+  sha256: string,
+  roles: readonly Role[],
+): Pick<OperatorRecord, "secretSha256" | "readOnlySha256" | "writes" | "taps"> {
+  if (isAdmin(roles)) return { secretSha256: sha256 };
+  const [writes, taps] = [writtenBy(leastRoles(roles)), tappedBy(leastRoles(roles))];
+  return {
+    secretSha256: "",
+    readOnlySha256: sha256,
+    ...(writes.length === 0 ? {} : { writes }),
+    ...(taps.length === 0 ? {} : { taps }),
+  };
+}
+
+export const isExpired = ({ expiresAtMs }: OperatorRecord, wallMs: number): boolean =>
+  expiresAtMs !== undefined && wallMs >= expiresAtMs;
+
+/** Asked for at every request, so that a token that is revoked or expires ends at once. */
+export async function operatorOf(
+  store: Store,
+  secret: string | undefined,
+  wallMs: number,
+): Promise<Result<OperatorRecord, OperatorRefusal>> {
+  if (secret === undefined || secret === "") return err("unknown");
+  const hash = hashOfSecret(secret);
+  const operators = await store.operators();
+  const [operator] = operators.filter((one) => areEqualHashes(tokenHashOf(one), hash));
+  if (operator === undefined) return err("unknown");
+  return isExpired(operator, wallMs) ? err("expired") : ok(operator);
+}
+
+export const OPERATOR_REFUSALS: Readonly<Record<OperatorRefusal, string>> = {
+  unknown: "this is no operator's token, or it was revoked",
+  expired: "this operator's token has expired",
+};
+
+/** What leads out of it, whoever is locked out. */
+export const NEW_OPERATOR_TOKEN =
+  "another operator makes a new token (`meshctl operator create NAME`), or root on the server's machine, who needs none (`--state-dir`); then `meshctl login`";

@@ -1,0 +1,164 @@
+// The config server as a client of the OpenID provider, by openid-client: the code flow with PKCE (OpenID Connect Core 3.1, RFC 7636) and
+// the device flow (RFC 8628). Loaded at the first login. Each step reads discovery and keys anew, so a rotated key works at once and a
+// withdrawn key does not. Functions reject when the provider fails or refuses; reasonOf() words that.
+import * as oidc from "openid-client";
+import type { ProviderRequest } from "../../agent/api/operator/oidc.ts";
+import { isMapping } from "../../agent/api/schema/metadata.ts";
+import { claimAt, type Person, personOf } from "./person.ts";
+import { isSafeUrl, providerFetch } from "./provider-fetch.ts";
+
+const TIMEOUT_SECONDS = 10;
+const CLOCK_SKEW_SECONDS = 60;
+const DEVICE_GRANT = "urn:ietf:params:oauth:grant-type:device_code";
+const REASON_CHARS_MAX = 500;
+
+/** The secrets of one code flow. */
+export interface CodeChecks {
+  readonly redirectUri: string;
+  readonly state: string;
+  readonly nonce: string;
+  readonly verifier: string;
+}
+export interface Vouched {
+  readonly person: Person;
+  /** Entra ID sends a pointer in place of more than 200 groups. */
+  readonly hasGroupsElsewhere: boolean;
+}
+type Tokens = oidc.TokenEndpointResponse & Pick<oidc.TokenEndpointResponseHelpers, "claims">;
+
+export class ProviderClient {
+  readonly #settings: ProviderRequest;
+  readonly #config: oidc.Configuration;
+
+  private constructor(settings: ProviderRequest, config: oidc.Configuration) {
+    this.#settings = settings;
+    this.#config = config;
+  }
+
+  static async discover(settings: ProviderRequest): Promise<ProviderClient> {
+    const { issuer, clientId, clientSecret, caPem } = settings;
+    const fetcher = providerFetch(issuer, caPem);
+    const document = `${issuer.replace(/\/$/, "")}/.well-known/openid-configuration`;
+    const answer = await fetcher(document, { signal: AbortSignal.timeout(TIMEOUT_SECONDS * 1000) });
+    const found: unknown = answer.ok ? await answer.json().catch(() => undefined) : undefined;
+    if (!isMapping(found))
+      throw new Error(`${document} answered ${answer.status} without a discovery document`);
+    // Not oidc.discovery(): it accepts every tenant of Entra ID's `common` issuer.
+    if (found["issuer"] !== issuer)
+      throw new Error(
+        `the provider calls itself ${JSON.stringify(found["issuer"])}, not "${issuer}"`,
+      );
+    const metadata = found as oidc.ServerMetadata;
+    const client = { [oidc.clockTolerance]: CLOCK_SKEW_SECONDS };
+    const config = new oidc.Configuration(
+      metadata,
+      clientId,
+      client,
+      authOf(metadata, clientSecret),
+    );
+    config[oidc.customFetch] = fetcher;
+    config.timeout = TIMEOUT_SECONDS;
+    if (issuer.startsWith("http:")) oidc.allowInsecureRequests(config);
+    // Checks the ID token's signature, which the library otherwise leaves to TLS.
+    oidc.enableNonRepudiationChecks(config);
+    return new ProviderClient(settings, config);
+  }
+
+  async authorizationUrl({ redirectUri, state, nonce, verifier }: CodeChecks): Promise<string> {
+    const url = oidc.buildAuthorizationUrl(this.#config, {
+      ...{ redirect_uri: redirectUri, scope: this.#scope, state, nonce },
+      code_challenge: await oidc.calculatePKCECodeChallenge(verifier),
+      code_challenge_method: "S256",
+    });
+    return openable(url.href);
+  }
+
+  /** `query`: of the URL at which the browser ended. */
+  async redeem(checks: CodeChecks, query: string): Promise<Vouched> {
+    const url = new URL(checks.redirectUri);
+    url.search = query;
+    const tokens = await oidc.authorizationCodeGrant(this.#config, url, {
+      pkceCodeVerifier: checks.verifier,
+      expectedState: checks.state,
+      expectedNonce: checks.nonce,
+    });
+    return this.#vouchedBy(tokens);
+  }
+
+  /** Undefined: the provider has no device flow. */
+  async startDevice() {
+    if (this.#config.serverMetadata().device_authorization_endpoint === undefined) return undefined;
+    const started = await oidc.initiateDeviceAuthorization(this.#config, { scope: this.#scope });
+    return {
+      deviceCode: started.device_code,
+      userCode: started.user_code,
+      url: openable(started.verification_uri_complete ?? started.verification_uri),
+      intervalSeconds: started.interval ?? 5,
+    };
+  }
+
+  /** Asks once. */
+  async pollDevice(deviceCode: string): Promise<Vouched | "pending" | "slow_down"> {
+    try {
+      const asked = { device_code: deviceCode };
+      return await this.#vouchedBy(
+        await oidc.genericGrantRequest(this.#config, DEVICE_GRANT, asked),
+      );
+    } catch (cause) {
+      const code = cause instanceof oidc.ResponseBodyError ? cause.error : undefined;
+      if (code === "authorization_pending") return "pending";
+      if (code === "slow_down") return code;
+      throw cause;
+    }
+  }
+
+  get #scope(): string {
+    return [...new Set(["openid", ...this.#settings.scopes])].join(" ");
+  }
+
+  /** Some providers keep groups and address out of the ID token. If their UserInfo endpoint fails, the person has fewer subjects. */
+  async #vouchedBy(tokens: Tokens): Promise<Vouched> {
+    const claims = tokens.claims();
+    if (claims === undefined) throw new Error("the provider sent no ID token");
+    const { groupsClaim } = this.#settings;
+    const isWhole = claimAt(claims, groupsClaim) !== undefined && "email_verified" in claims;
+    const info = isWhole
+      ? undefined
+      : await oidc
+          .fetchUserInfo(this.#config, tokens.access_token, claims.sub)
+          .catch(() => undefined);
+    // An address and its verification must come from the same answer.
+    const { email, email_verified } = info?.email_verified === undefined ? claims : info;
+    return {
+      person: personOf({ ...info, ...claims, email, email_verified }, groupsClaim),
+      hasGroupsElsewhere: claimAt(claims, "_claim_names.groups") !== undefined,
+    };
+  }
+}
+
+/** Basic is the default (OpenID Connect Discovery 3), but providers disagree about its encoding. */
+function authOf(metadata: oidc.ServerMetadata, secret: string | undefined): oidc.ClientAuth {
+  if (secret === undefined) return oidc.None();
+  const isPosted = metadata.token_endpoint_auth_methods_supported?.includes("client_secret_post");
+  return isPosted === true ? oidc.ClientSecretPost(secret) : oidc.ClientSecretBasic(secret);
+}
+
+/** The page navigates to this URL. */
+function openable(text: string): string {
+  const url = new URL(text);
+  if (!isSafeUrl(url)) throw new Error("the provider's login page is not https");
+  return url.href;
+}
+
+/** The provider's own error, else the library's with its causes. No token is part of these. */
+export function reasonOf(cause: unknown): string {
+  const parts: string[] = [];
+  if (cause instanceof oidc.ResponseBodyError || cause instanceof oidc.AuthorizationResponseError)
+    parts.push(cause.error, cause.error_description ?? "");
+  else if (cause instanceof oidc.WWWAuthenticateChallengeError)
+    parts.push("the provider refuses the client id or the client secret");
+  else
+    for (let at = cause; at instanceof Error && parts.length < 3; at = at.cause)
+      parts.push(at.message);
+  return parts.filter(Boolean).join(": ").slice(0, REASON_CHARS_MAX);
+}

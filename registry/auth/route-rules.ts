@@ -1,0 +1,224 @@
+// The routes that a writer may write. A route runs in the caller's agent or in a gateway, with the identity of that caller or gateway.
+// So a route that other namespaces use must start and end at the writer's own services.
+import type { SpecOfKind } from "../../agent/api/resource.ts";
+import {
+  type BackendRefSpec,
+  GATEWAY_API_GROUP,
+  type ParentRefSpec,
+} from "../../agent/api/schema/route-refs.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import { nameAt } from "../../agent/policy/compile/routes/routes.ts";
+import { wildcardHolds } from "../../agent/policy/match/hosts.ts";
+import type { NamespaceView, ServerHost } from "./namespace-view.ts";
+
+/** A field that needs an admin. `reason` continues a sentence that begins with the path. */
+export type Excess = readonly [path: string, reason: string];
+type VirtualService = SpecOfKind["VirtualService"];
+
+const MESH = "mesh";
+
+export const notOwn = (host: string, { name }: NamespaceView): string =>
+  `is ${host}, which is no service of namespace ${name} (write NAME.${name}.mesh for a future service)`;
+
+export const KEEP_PRIVATE = 'add `exportTo: ["."]` to change the calls of your own workloads only';
+
+export function* virtualServiceExcesses(
+  spec: VirtualService,
+  own: NamespaceView,
+): Iterable<Excess> {
+  const { hosts = [], gateways = [] } = spec;
+  const bound = gateways.length === 0 ? [MESH] : gateways.map((one) => nameAt(one, own.name));
+  const isPrivate = own.isPrivate(spec.exportTo);
+  if (bound.includes(MESH) && !isPrivate)
+    for (const [i, host] of hosts.entries())
+      if (!own.owns(host)) yield [`spec.hosts[${i}]`, `${notOwn(host, own)}: ${KEEP_PRIVATE}`];
+  for (const gateway of bound.filter((one) => one !== MESH))
+    yield* gatewayExcesses(spec, gateway, own);
+  // A VirtualService without hosts runs wherever another one delegates to it.
+  const isForOwnCallers = isPrivate && hosts.length > 0 && bound.every((one) => one === MESH);
+  yield* destinationExcesses(spec, own, isForOwnCallers);
+  yield* serverNameExcesses(spec, own);
+  for (const [i, { delegate }] of (spec.http ?? []).entries())
+    if (delegate !== undefined)
+      yield [`spec.http[${i}].delegate`, "includes routes that can change without this resource"];
+}
+
+function* destinationExcesses(
+  spec: VirtualService,
+  own: NamespaceView,
+  isForOwnCallers: boolean,
+): Iterable<Excess> {
+  for (const [path, host] of destinationsOf(spec)) {
+    if (isForOwnCallers && !own.sees(host))
+      yield [path, `is ${host}, which is no service that namespace ${own.name} sees`];
+    if (!isForOwnCallers && !own.owns(host))
+      yield [path, `${notOwn(host, own)}: other callers would reach it with their identity`];
+  }
+}
+
+const covers = (pattern: string, host: string): boolean =>
+  pattern === host || wildcardHolds(pattern, host);
+
+/** An agent rejects its whole configuration for such a name. The server's trial compile misses that on hosts and ports that it does not see. */
+function* serverNameExcesses(
+  { hosts = [], tls = [] }: VirtualService,
+  own: NamespaceView,
+): Iterable<Excess> {
+  const patterns = hosts.map((host) => own.resolve(host));
+  for (const [i, { match }] of tls.entries())
+    for (const [j, { sniHosts }] of match.entries())
+      for (const [k, name] of sniHosts.entries())
+        if (!patterns.some((pattern) => covers(pattern, own.resolve(name))))
+          yield [
+            `spec.tls[${i}].match[${j}].sniHosts[${k}]`,
+            `is ${name}, which is within none of this resource's hosts`,
+          ];
+}
+
+/** True if routes for `name` would take traffic of `other`, which the wildcard `share` does not give away. */
+function takesFrom(other: ServerHost, name: string, share: ServerHost): boolean {
+  const isOpen = other.namespace === undefined;
+  const isNarrower = other.host !== share.host && covers(share.host, other.host);
+  // A server host `*` says nothing about names, so it counts only at its own port.
+  const isOtherPort = share.host === "*" && other.port !== share.port;
+  if (isOpen)
+    return (isNarrower || isOtherPort) && (covers(other.host, name) || covers(name, other.host));
+  return isNarrower && covers(other.host, name);
+}
+
+function* gatewayExcesses(
+  { hosts = [], http = [], tls = [], tcp = [] }: VirtualService,
+  gateway: string,
+  own: NamespaceView,
+): Iterable<Excess> {
+  const all = own.hostsAt(gateway);
+  const shares = all.filter(({ namespace }) => namespace === own.name);
+  const tcpPorts = tcp.flatMap(({ match = [] }) => match.map(({ port }) => port));
+  const isRouted = ({ port }: ServerHost): boolean =>
+    http.length + tls.length > 0 || tcpPorts.includes(port);
+  const others = all.filter((one) => one.namespace !== own.name && isRouted(one));
+  for (const [i, written] of hosts.entries()) {
+    const name = written.toLowerCase().replace(/\.$/, "");
+    const rivals = shares
+      .filter(({ host }) => covers(host, name))
+      .map((share) => others.find((other) => takesFrom(other, name, share)));
+    if (rivals.includes(undefined)) continue;
+    const [rival] = rivals;
+    yield [
+      `spec.hosts[${i}]`,
+      rival === undefined
+        ? `is ${written}, and no server of Gateway ${gateway} has the host ${own.name}/${name}`
+        : `is ${written}, which overlaps the host ${rival.host} at port ${rival.port} of Gateway ${gateway}`,
+    ];
+  }
+  // TCP carries no host name, so a route without a port would also take the ports of other namespaces.
+  const isShared = ({ port }: { readonly port?: number | undefined }): boolean =>
+    shares.some((share) => share.port === port);
+  for (const [i, { match = [] }] of tcp.entries())
+    if (match.length === 0 || !match.every(isShared))
+      yield [
+        `spec.tcp[${i}].match`,
+        `must name ports at which Gateway ${gateway} has a host ${own.name}/HOST`,
+      ];
+}
+
+function* destinationsOf(spec: VirtualService): Iterable<readonly [path: string, host: string]> {
+  for (const kind of ["http", "tcp", "tls"] as const)
+    for (const [i, { route = [] }] of (spec[kind] ?? []).entries())
+      for (const [j, { destination }] of route.entries())
+        yield [`spec.${kind}[${i}].route[${j}].destination.host`, destination.host];
+  for (const [i, { mirror, mirrors = [] }] of (spec.http ?? []).entries()) {
+    if (mirror !== undefined) yield [`spec.http[${i}].mirror.host`, mirror.host];
+    for (const [j, { destination }] of mirrors.entries())
+      yield [`spec.http[${i}].mirrors[${j}].destination.host`, destination.host];
+  }
+}
+
+interface Filtered {
+  readonly filters?:
+    | readonly {
+        readonly type: string;
+        readonly requestMirror?: { readonly backendRef: BackendRefSpec } | undefined;
+      }[]
+    | undefined;
+}
+/** The fields that all five kinds of routes of the Gateway API share. */
+interface AttachedRoute {
+  readonly parentRefs?: readonly ParentRefSpec[] | undefined;
+  readonly rules?:
+    | readonly (Filtered & {
+        readonly matches?: readonly unknown[] | undefined;
+        readonly backendRefs?: readonly (BackendRefSpec & Filtered)[] | undefined;
+      })[]
+    | undefined;
+}
+
+export function* attachedRouteExcesses(spec: AttachedRoute, own: NamespaceView): Iterable<Excess> {
+  for (const [i, ref] of (spec.parentRefs ?? []).entries()) {
+    const reason = parentProblem(ref, own);
+    if (reason !== undefined) yield [`spec.parentRefs[${i}]`, reason];
+  }
+  for (const [path, ref] of backendsOf(spec)) {
+    const { group = "", kind = "Service", namespace = own.name, name } = ref;
+    // Agents demand a ReferenceGrant for another namespace. A name with dots, or a Hostname, would avoid that check.
+    if (group !== "" || kind !== "Service" || own.namespaceOf(name, namespace) !== namespace)
+      yield [path, `must name a Service that exists in namespace ${namespace}`];
+  }
+}
+
+function parentProblem(ref: ParentRefSpec, own: NamespaceView): string | undefined {
+  const { group = GATEWAY_API_GROUP, kind = "Gateway", namespace = own.name, name } = ref;
+  if (group === "" && kind === "Service")
+    return namespace === own.name && own.owns(name)
+      ? undefined
+      : `must name a Service that exists in namespace ${own.name}`;
+  if (group !== GATEWAY_API_GROUP || kind !== "Gateway") return "must name a Service or a Gateway";
+  if (ref.sectionName !== undefined && own.hasListener(`${namespace}/${name}`, ref.sectionName))
+    return undefined;
+  return `must name by sectionName a listener of Gateway ${namespace}/${name} whose allowedRoutes choose namespace ${own.name}, and not all namespaces`;
+}
+
+function* backendsOf({ rules = [] }: AttachedRoute): Iterable<readonly [string, BackendRefSpec]> {
+  for (const [i, rule] of rules.entries()) {
+    yield* mirrorsOf(rule, `spec.rules[${i}]`);
+    for (const [j, ref] of (rule.backendRefs ?? []).entries()) {
+      yield [`spec.rules[${i}].backendRefs[${j}]`, ref];
+      yield* mirrorsOf(ref, `spec.rules[${i}].backendRefs[${j}]`);
+    }
+  }
+}
+
+function* mirrorsOf(
+  { filters = [] }: Filtered,
+  path: string,
+): Iterable<readonly [string, BackendRefSpec]> {
+  for (const [i, { requestMirror }] of filters.entries())
+    if (requestMirror !== undefined)
+      yield [`${path}.filters[${i}].requestMirror.backendRef`, requestMirror.backendRef];
+}
+
+/** Agents compile a wildcard's routes for every service that it matches, and the mesh grows after the write. */
+export const WILDCARD_HOSTS = 100;
+
+/** How many routes agents compile from a resource for one port. Each match has its own copy of the destinations, and each service of all routes. */
+export function routeCountOf({ kind, spec }: ResourceDocument): number {
+  const product = (...factors: readonly (number | undefined)[]): number =>
+    factors.reduce<number>((all, one = 1) => all * Math.max(1, one), 1);
+  const sum = (counts: readonly number[]): number => counts.reduce((a, b) => a + b, 0);
+  if (kind === "VirtualService") {
+    const { hosts = [], gateways = [], http = [], tcp = [], tls = [] } = spec as VirtualService;
+    const isInMesh = gateways.length === 0 || gateways.includes(MESH);
+    const weights = hosts.map((host) => (isInMesh && host.startsWith("*") ? WILDCARD_HOSTS : 1));
+    const routes = sum([
+      ...[...http, ...tcp, ...tls].map((one) => product(one.match?.length, one.route?.length)),
+      ...http.map(({ match, mirrors = [] }) => product(match?.length) * mirrors.length),
+    ]);
+    return product(sum(weights), routes);
+  }
+  if (!kind.endsWith("Route")) return 0;
+  const { parentRefs, rules = [] } = spec as AttachedRoute;
+  const routes = rules.map((rule) =>
+    product(rule.matches?.length, [...backendsOf({ rules: [rule] })].length),
+  );
+  return product(parentRefs?.length, sum(routes));
+}

@@ -1,0 +1,139 @@
+// The provider, its bindings and people's sessions, kept among the store's sealed secrets. So all servers of a mesh share them, a reader
+// of Consul sees none of them, and an older server ignores them.
+import type { Binding, ProviderRequest } from "../../agent/api/operator/oidc.ts";
+import type { Role } from "../../agent/api/operator/roles.ts";
+import type { Clock } from "../../agent/base/clock.ts";
+import { err, ok, type Result } from "../../agent/base/result.ts";
+import { hashOfSecret, makeSecret } from "../ca/secrets.ts";
+import type { Vault } from "../ca/vault.ts";
+import type { AccessChange, SealedSecret, Store } from "../store/store.ts";
+import { boundRoles, type Person } from "./person.ts";
+
+const PREFIX = "login/";
+const PROVIDER = `${PREFIX}provider`;
+const SESSION = `${PREFIX}session/`;
+export const PEOPLE_SESSIONS_MAX = 2_000;
+/** One more login ends the person's oldest session. */
+export const SESSIONS_PER_PERSON_MAX = 10;
+
+export const isLoginSecret = ({ name }: SealedSecret): boolean => name.startsWith(PREFIX);
+export const NO_CHANGE = { putOperators: [], removeOperators: [], removeTokens: [] };
+
+export interface Provider extends ProviderRequest {
+  readonly bindings: readonly Binding[];
+}
+
+export interface Session extends Person {
+  /** The page's sessions only read, and the operator API refuses them. */
+  readonly isPage: boolean;
+  readonly createdAtMs: number;
+  readonly expiresAtMs: number;
+}
+export type LiveSession = Session & { readonly roles: readonly Role[] };
+export type SessionRefusal = "unknown" | "session_over" | "unbound";
+
+export interface LoginBookDeps extends Pick<Store, "changeAccess"> {
+  readonly store: Pick<Store, "secret">;
+  readonly vault: Vault;
+  readonly clock: Clock;
+}
+
+export class LoginBook {
+  readonly #deps: LoginBookDeps;
+
+  constructor(deps: LoginBookDeps) {
+    this.#deps = deps;
+  }
+
+  /** Undefined: login by OpenID Connect is not set up. */
+  async provider(): Promise<Provider | undefined> {
+    return this.#open(await this.#deps.store.secret(PROVIDER));
+  }
+
+  providerIn(secrets: readonly SealedSecret[]): Provider | undefined {
+    return this.#open(secrets.find(({ name }) => name === PROVIDER));
+  }
+
+  sealProvider(provider: Provider): SealedSecret {
+    return this.#seal(PROVIDER, provider);
+  }
+
+  /** With expired ones, oldest first. `key` names the session's secret in the store. */
+  sessionsIn(secrets: readonly SealedSecret[]): (Session & { readonly key: string })[] {
+    return secrets
+      .filter(({ name }) => name.startsWith(SESSION))
+      .flatMap((secret) => {
+        const session = this.#open<Session>(secret);
+        return session === undefined ? [] : { ...session, key: secret.name };
+      })
+      .sort((a, b) => a.createdAtMs - b.createdAtMs);
+  }
+
+  /** Called for every request, so that a changed binding or an ended session holds at once. */
+  async find(token: string, isPage: boolean): Promise<Result<LiveSession, SessionRefusal>> {
+    const session = this.#open<Session>(await this.#deps.store.secret(keyOf(token)));
+    if (session?.isPage !== isPage) return err("unknown");
+    if (this.#deps.clock.wallMs() >= session.expiresAtMs) return err("session_over");
+    const roles = boundRoles(session, (await this.provider())?.bindings ?? []);
+    return roles.length === 0 ? err("unbound") : ok({ ...session, roles });
+  }
+
+  /** Stores a session and its audit record. `vouching`: the provider that named the person; `from`: the client's address. */
+  async begin(
+    person: Person,
+    vouching: Provider,
+    { isPage, from }: { readonly isPage: boolean; readonly from: string },
+  ): Promise<Result<LiveSession & { token: string }, "changed" | "unbound" | "too_many">> {
+    const token = makeSecret();
+    const atMs = this.#deps.clock.wallMs();
+    const expiresAtMs = atMs + vouching.sessionSeconds * 1000;
+    const session: Session = { ...person, isPage, createdAtMs: atMs, expiresAtMs };
+    let roles: readonly Role[] = [];
+    const stored = await this.#deps.changeAccess<"changed" | "unbound" | "too_many">((access) => {
+      const provider = this.providerIn(access.secrets);
+      if (provider === undefined || !namesAlike(provider, vouching)) return err("changed");
+      roles = boundRoles(person, provider.bindings);
+      if (roles.length === 0) return err("unbound");
+      const all = this.sessionsIn(access.secrets);
+      const own = all.filter((one) => one.subjects[0] === person.subjects[0]);
+      const surplus = own.slice(0, 1 - SESSIONS_PER_PERSON_MAX);
+      const ended = all.filter((one) => one.expiresAtMs <= atMs || surplus.includes(one));
+      if (all.length - ended.length >= PEOPLE_SESSIONS_MAX) return err("too_many");
+      const what = `log in to the ${isPage ? "page" : "CLI"} from ${from} as ${person.subjects[0]} of ${provider.issuer} (${roles.join(", ")})`;
+      return ok<AccessChange>({
+        ...NO_CHANGE,
+        putSecrets: [this.#seal(keyOf(token), session)],
+        removeSecrets: ended.map(({ key }) => key),
+        ...{ who: person.name, what: [what], atMs },
+      });
+    });
+    return stored.ok ? ok({ ...session, roles, token }) : stored;
+  }
+
+  /** False: the token is no person's session. */
+  async end(token: string): Promise<boolean> {
+    const session = this.#open<Session>(await this.#deps.store.secret(keyOf(token)));
+    if (session === undefined) return false;
+    const change = { removeSecrets: [keyOf(token)], who: session.name, what: ["log out"] };
+    await this.#deps.changeAccess(() =>
+      ok({ ...NO_CHANGE, ...change, atMs: this.#deps.clock.wallMs() }),
+    );
+    return true;
+  }
+
+  #seal(name: string, value: Provider | Session): SealedSecret {
+    return { name, sealed: this.#deps.vault.seal(name, JSON.stringify(value)) };
+  }
+
+  /** The seal proves that a server of this mesh wrote the value under this name. */
+  #open<T extends Provider | Session>(secret: SealedSecret | undefined): T | undefined {
+    const text = secret && this.#deps.vault.open(secret.name, secret.sealed);
+    return text === undefined ? undefined : (JSON.parse(text) as T);
+  }
+}
+
+const keyOf = (token: string): string => SESSION + hashOfSecret(token);
+
+/** True if subjects mean the same under both settings. Entra ID gives each client another `sub`. */
+export const namesAlike = (a: ProviderRequest, b: ProviderRequest): boolean =>
+  a.issuer === b.issuer && a.clientId === b.clientId && a.groupsClaim === b.groupsClaim;

@@ -1,0 +1,89 @@
+// The changes that a writer may make to a Workload. A Workload redirects processes and ports of hosts, and its service names resolve on
+// every host. So an admin creates and deletes it, and a writer changes only the fields that this file names.
+
+import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
+import { NETWORK } from "../../agent/api/networks.ts";
+import { canonicalJson, readWorkload } from "../../agent/api/resource.ts";
+import { saysUdp } from "../../agent/api/schema/port-protocol.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import { PLACES_ANNOTATION, TASK_LABEL } from "../../agent/base/task-mark.ts";
+import type { Excess } from "./route-rules.ts";
+
+/** A field that a later version adds needs an admin until it stands here. */
+const WRITABLE = ["services", "probe", "weight", "numTrustedProxies"];
+const REACH = "decides how other hosts reach the workload's hosts";
+const PROCESSES = "marks a task, which can name further processes";
+/** Metadata that only an admin changes. */
+const RESERVED = [
+  ["labels", NETWORK, REACH],
+  ["labels", "networking.istio.io/tunnel", REACH],
+  ["labels", TASK_LABEL, PROCESSES],
+  ["annotations", PLACES_ANNOTATION, PROCESSES],
+] as const;
+/** Each endpoint carries its Workload's labels and ports to every agent, and agents compile the routes once for each port. */
+const LABEL_CHARS_MAX = 1_024;
+const PORTS_MAX = 32;
+
+export function* workloadExcesses(
+  before: ResourceDocument | undefined,
+  after: ResourceDocument | undefined,
+): Iterable<Excess> {
+  if (before === undefined || after === undefined) {
+    yield [
+      "kind",
+      "is Workload, which redirects a host's processes and ports: a writer only edits one",
+    ];
+    return;
+  }
+  const [old, now] = [readWorkload(before), readWorkload(after)];
+  if (old.process.agent === true) {
+    yield ["spec.process.agent", "makes a gateway, whose labels attract Gateways and their keys"];
+    return;
+  }
+  const [oldFields, fields] = [new Map(Object.entries(old)), new Map(Object.entries(now))];
+  for (const name of new Set([...oldFields.keys(), ...fields.keys()]))
+    if (!WRITABLE.includes(name) && !isSame(oldFields.get(name), fields.get(name)))
+      yield [`spec.${name}`, "decides where and as whom the workload runs"];
+  yield* metadataExcesses(before, after);
+  if (!isSame(namesOf(old), namesOf(now)))
+    yield ["spec.services", "add or remove a service name, which resolves on every host"];
+  if (!isSame(appPortsOf(old), appPortsOf(now)))
+    yield ["spec.services", "add or remove a port of the host (targetPort)"];
+  if (!isSame(old.probe, now.probe)) yield* probeExcesses(now);
+  if (portCountOf(now) > Math.max(PORTS_MAX, portCountOf(old)))
+    yield ["spec.services", `have more than ${PORTS_MAX} ports`];
+  if (labelCharsOf(after) > Math.max(LABEL_CHARS_MAX, labelCharsOf(before)))
+    yield ["metadata.labels", `have more than ${LABEL_CHARS_MAX} characters`];
+}
+
+const metadataExcesses = (before: ResourceDocument, after: ResourceDocument): Excess[] =>
+  RESERVED.filter(
+    ([part, name]) => before.metadata[part]?.[name] !== after.metadata[part]?.[name],
+  ).map(([part, name, reason]) => [`metadata.${part}["${name}"]`, reason]);
+
+const portCountOf = ({ services = [] }: WorkloadSpec): number =>
+  services.flatMap(({ ports }) => ports).length;
+
+const labelCharsOf = ({ metadata }: ResourceDocument): number =>
+  JSON.stringify(metadata.labels ?? {}).length;
+
+function* probeExcesses(spec: WorkloadSpec): Iterable<Excess> {
+  if (spec.probe === undefined) return;
+  const { httpGet, tcpSocket, grpc } = spec.probe;
+  const asked = httpGet ?? tcpSocket ?? grpc;
+  if (asked === undefined) yield ["spec.probe.exec", "runs a program on the hosts"];
+  else if ("host" in asked || !appPortsOf(spec).includes(`${asked.port}`))
+    yield ["spec.probe", "must ask a port of the workload's own services, and name no host"];
+}
+
+const isSame = (a: unknown, b: unknown): boolean => canonicalJson(a) === canonicalJson(b);
+
+const namesOf = ({ services = [] }: WorkloadSpec): string[] =>
+  services.map(({ name }) => name).sort();
+
+function appPortsOf({ services = [] }: WorkloadSpec): string[] {
+  const ports = services
+    .flatMap((service) => service.ports)
+    .map((one) => `${one.targetPort ?? one.port}${saysUdp(one) ? "/udp" : ""}`);
+  return [...new Set(ports)].sort();
+}

@@ -1,0 +1,58 @@
+// The rules for writers name the fields that they refuse, so they allow a new field. This test fails until its author has judged it.
+import { expect, test } from "bun:test";
+import * as z from "zod";
+import { workloadSpec } from "../../agent/api/ironmesh/workload.ts";
+import { SPEC_SCHEMAS } from "../../agent/api/parse-resource.ts";
+import { isMapping } from "../../agent/api/schema/metadata.ts";
+import { WRITABLE_KINDS } from "./writer-rules.ts";
+
+/** Can the new field reach a host, a secret, a URL or another namespace? Then refuse it in writer-rules.ts. Add its name here in any case. */
+const JUDGED = `
+abort accessLogging action add address aggression allowCredentials allowHeaders allowMethods allowOrigin allowOrigins
+attempts attributes audiences authority backendRef backendRefs backendRequest backoff baseEjectionTime bind body
+budgetInterval burst by bytes caCertCredentialName caCertCredentialNames caCertificateRefs caCertificates caCrl
+captureMode cipherSuites claim clientCertificate codes command connectTimeout connectionPool consecutive5xxErrors
+consecutiveErrors consecutiveGatewayErrors consecutiveLocalOriginFailures consistentHash cookie cors corsPolicy
+credentialName credentialNames customTags defaultEndpoint defaultValue delay delegate denominator derivePort destination
+destinationSubnets directResponse disableSpanReporting disabled distribute duration egress enableIstioTags enabled
+environment exact exec exportTo exposeHeaders expression failover failoverPriority failureThreshold fault filter filters
+fixedDelay forwardOriginalToken fraction from fromCookies fromHeaders fromParams gateways group grpc grpcStatus
+h2UpgradePolicy header headers host hostname hostnames hosts http http1MaxPendingRequests http2KeepAlive
+http2MaxRequests httpCookie httpGet httpHeaderName httpHeaders httpQueryParameterName httpStatus httpsRedirect identity
+idleTimeout ignoreUriCase inboundConnectionPool ingress initialDelaySeconds insecureSkipVerify interval ipBlocks issuer
+jwks jwksUri jwks_uri jwtRules key kind labels limits literal loadBalancer localityLbSetting maglev match matchLabels
+matches maxAge maxConcurrentStreams maxConnectionDuration maxConnections maxEjectionPercent maxProtocolVersion
+maxRequests maxRequestsPerConnection maxRetries method methods metric metrics minClusterSize minHealthPercent
+minProtocolVersion minRetryConcurrency minimumPercent minimumRingSize mirror mirrorPercent mirrorPercentage
+mirror_percent mirrors mode mtls name namespace namespaces notHosts notIpBlocks notMethods notNamespaces notPaths
+notPorts notPrincipals notRemoteIpBlocks notRequestPrincipals notServiceAccounts notTrustDomains notValues number
+numerator operation outboundTrafficPolicy outlierDetection outlierDetectionHttpErrorCodes outputClaimToHeaders
+outputPayloadToHeader outsideTracesPerSecond overrides parentRefs path paths per perTryTimeout percent percentage periodSeconds port
+portLevelMtls portLevelSettings ports prefix prefixRewrite principals privateKey probes protocol provider providers
+proxyProtocol queryParams queue randomSamplingPercentage redirect redirectCode regex remoteIpBlocks remove
+replaceFullPath replacePrefixMatch reportingInterval request requestHeaderModifier requestMirror requestPrincipals
+requestRedirect requests response responseHeaderModifier retries retry retryBudget retryIgnorePreviousHosts retryOn
+retryRemoteLocalities rewrite ringHash route rules scheme sectionName selector serverCertificate service serviceAccounts
+set simple sni sniHosts source sourceLabels sourceNamespace sourceSubnet spaceDelimitedClaims
+splitExternalLocalOriginErrors statPrefix status statusCode stepDuration stepRequests steps string subjectAltNames
+subset subsets successThreshold tableSize tagOverrides targetHost targetPort targetRefs tcp tcpKeepalive tcpSocket time
+timeout timeoutSeconds timeouts tls tlsCertificates to tracing trafficPolicy trustDomains ttl tunnel type
+unmatchedPreflights uri uriRegexRewrite urlRewrite useClientProtocol useSourceIp validation value values
+verifyCertificateHash verifyCertificateSpki version warmup warmupDurationSecs weight weights wellKnownCACertificates
+when whileAgentIsDown withoutHeaders workloadSelector zoneAwareLbSetting
+`;
+
+function* namesIn(schema: unknown): Iterable<string> {
+  if (isMapping(schema) && isMapping(schema["properties"]))
+    yield* Object.keys(schema["properties"]);
+  if (typeof schema === "object" && schema !== null)
+    for (const inner of Object.values(schema)) yield* namesIn(inner);
+}
+
+test("each field name that a writer can write was judged", () => {
+  const { services, probe } = workloadSpec.shape;
+  const names = [...WRITABLE_KINDS.map((kind) => SPEC_SCHEMAS[kind]), services, probe].flatMap(
+    (schema) => [...namesIn(z.toJSONSchema(schema, { io: "input", unrepresentable: "any" }))],
+  );
+  expect([...new Set(names)].sort()).toEqual(JUDGED.trim().split(/\s+/));
+});

@@ -1,0 +1,420 @@
+// A writer of the namespace `shop` tries every kind, and the ways in which a resource could reach hosts or other namespaces.
+import { expect, test } from "bun:test";
+import { readResources } from "../../agent/api/read-yaml.ts";
+import { KIND_NAMES, type Kind, refOf, titleOf, typeOf } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import { compile } from "../../agent/policy/compile/compile.ts";
+import { PortBook, SlotBook } from "../../agent/policy/compile/inputs/allocators.ts";
+import { EmbeddedCatalog } from "../catalog/embedded.ts";
+import { laterCheck } from "./later-changes.ts";
+import { NAMESPACE_RESOURCES_MAX, writerCheck } from "./writer-rules.ts";
+
+/** Throws unless the server would accept the document from an admin. */
+function resource(kind: Kind, spec: string, place = "shop/x", labels = "{}"): ResourceDocument {
+  const [namespace, name] = place.split("/");
+  const type = typeOf(kind);
+  const text = `{apiVersion: ${type.apiVersion}, kind: ${type.kind}, metadata: {name: ${name}, namespace: ${namespace}, labels: ${labels}}, spec: ${spec}}`;
+  const { resources, problems } = readResources(text, "test.yaml");
+  if (resources[0] === undefined) throw new Error(`${text}: ${JSON.stringify(problems)}`);
+  return resources[0];
+}
+
+const WEB = "hosts: [vm-1], serviceAccount: web, process: {user: web}";
+const SERVICES = "services: [{name: web, ports: [{port: 80, targetPort: 8080}]}]";
+const EDGE = "{hosts: [vm-3], serviceAccount: edge, process: {agent: true}}";
+const entry = (host: string, more = ""): string =>
+  `{hosts: ["${host}"], ports: [{number: 80, name: http}] ${more}}`;
+const listener = (name: string, port: number, namespaces: string): string =>
+  `{name: ${name}, port: ${port}, protocol: HTTP, allowedRoutes: {namespaces: ${namespaces}}}`;
+const MESH = [
+  resource("Workload", `{${WEB}, ${SERVICES}}`, "shop/web"),
+  resource("Workload", EDGE, "shop/edge"),
+  resource(
+    "Workload",
+    "{hosts: [vm-2], serviceAccount: pay, process: {user: pay}, services: [{name: pay, ports: [{port: 80}]}]}",
+    "bank/pay",
+  ),
+  resource("ServiceEntry", entry("api.example.com"), "shop/api"),
+  resource("ServiceEntry", entry("vault"), "bank/vault"),
+  resource("ServiceEntry", entry("hidden.example.com", ', exportTo: ["."]'), "bank/hidden"),
+  resource(
+    "Gateway",
+    `{servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: [shop/shop.example.com, bank.example.com]},
+      {port: {number: 5432, name: tcp, protocol: TCP}, hosts: ["*"]}]}`,
+    "edge/public",
+  ),
+  resource(
+    "KubernetesGateway",
+    `{gatewayClassName: istio, listeners: [${listener("all", 80, "{from: All}")}, ${listener("open", 81, "{from: Selector, selector: {}}")},
+      ${listener("shop", 82, "{from: Selector, selector: {matchLabels: {kubernetes.io/metadata.name: shop}}}")}]}`,
+    "edge/api",
+  ),
+  resource(
+    "Gateway",
+    `{servers: [{port: {number: 81, name: http, protocol: HTTP}, hosts: ["shop/*.example.com", bank/bank.example.com, old.example.com, "*.org"]},
+      {port: {number: 5433, name: tcp, protocol: TCP}, hosts: ["shop/*"]}]}`,
+    "edge/wide",
+  ),
+  resource("RequestAuthentication", "{jwtRules: [{issuer: https://id.example.com}]}", "bank/users"),
+  resource("DestinationRule", "{host: pay.bank.mesh}", "shop/by-admin"),
+];
+
+const check = writerCheck(["write:shop"]);
+function refusedPaths(after: ResourceDocument): string[] {
+  const before = MESH.find((one) => refOf(one) === refOf(after));
+  return (check?.([{ before, after, subject: after }], MESH) ?? []).map(({ path }) => path);
+}
+
+const to = (host: string): string => `route: [{destination: {host: "${host}"}}]`;
+const vs = (host: string, destination: string, more = ""): string =>
+  `{hosts: ["${host}"], http: [{${to(destination)}}] ${more}}`;
+const PRIVATE = ', exportTo: ["."]';
+const AT_GATEWAY = ", gateways: [edge/public]";
+const AT_WIDE = ", gateways: [edge/wide]";
+const passed = (host: string, name: string, more: string): string =>
+  `{hosts: ["${host}"], tls: [{match: [{sniHosts: [${name}]}], ${to("web")}}] ${more}}`;
+const DESTINATION = "spec.http[0].route[0].destination.host";
+const OWN_PARENT = '{group: "", kind: Service, name: web}';
+const route = (parent: string, backend = "{name: web, port: 80}"): string =>
+  `{parentRefs: [${parent}], rules: [{backendRefs: [${backend}]}]}`;
+const tls = (host: string, settings: string, more = ""): string =>
+  `{host: ${host}, trafficPolicy: {tls: ${settings}} ${more}}`;
+const backendTls = (kind: string, name: string, group = '""'): string =>
+  `{targetRefs: [{group: ${group}, kind: ${kind}, name: ${name}}], validation: {hostname: a.example.com, wellKnownCACertificates: System}}`;
+
+/** A Telemetry with `copies` overrides, each of `count` tags. */
+const overriding = (count: number, how: object, copies = 1): string => {
+  const tags = Array.from({ length: count }, (_, i) => [`tag${i}`, how]);
+  const overrides = Array.from({ length: copies }, () => ({
+    tagOverrides: Object.fromEntries(tags),
+  }));
+  return JSON.stringify({ metrics: [{ overrides }] });
+};
+
+/** Kind, spec, and the path that is refused; none: the writer may apply it. */
+const CASES: readonly (readonly [Kind, string, string?])[] = [
+  ["AuthorizationPolicy", "{}"],
+  ["PeerAuthentication", "{mtls: {mode: STRICT}}"],
+  ["RateLimit", "{limits: [{name: a, requests: 5, per: 1s}]}"],
+  ["ConcurrencyLimit", "{maxRequests: 5}"],
+  ["Telemetry", "{tracing: [{customTags: {a: {header: {name: a}}}}]}"],
+  [
+    "Telemetry",
+    "{tracing: [{customTags: {a: {environment: {name: A}}}}]}",
+    "spec.tracing[0].customTags",
+  ],
+  ["Telemetry", "{metrics: [{reportingInterval: 1s}]}", "spec.metrics[0].reportingInterval"],
+  ["Telemetry", overriding(8, { value: "'a'" }, 2)],
+  ["Telemetry", overriding(9, { value: "'a'" }), "spec.metrics"],
+  ["Telemetry", overriding(32, { operation: "REMOVE" }, 2)],
+  ["Telemetry", overriding(32, { operation: "REMOVE" }, 3), "spec.metrics"],
+  [
+    "ReferenceGrant",
+    '{from: [{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: bank}], to: [{group: "", kind: Service}]}',
+  ],
+  ...["web", "web.shop", "WEB.shop.mesh.", "new.shop.svc.cluster.local", "*.shop.mesh"].map(
+    (host) => ["VirtualService", vs(host, "web")] as const,
+  ),
+  ...[
+    ...["pay.bank", "pay.bank.mesh", "pay.bank.svc.cluster.local", "pay.service.consul"],
+    ...["*.com", "*.mesh", "*shop.mesh", "api.example.com", "vault", "future", "www.shop"],
+  ].map((host) => ["VirtualService", vs(host, "web"), "spec.hosts[0]"] as const),
+  ["VirtualService", vs("pay.bank.mesh", "web", ', exportTo: [".", bank]'), "spec.hosts[0]"],
+  ["VirtualService", vs("pay.bank.mesh", "pay.bank.mesh", PRIVATE)],
+  ["VirtualService", vs("api.example.com", "api.example.com", PRIVATE)],
+  ["VirtualService", vs("web", "hidden.example.com", PRIVATE), DESTINATION],
+  ["VirtualService", vs("web", "pay.bank.mesh"), DESTINATION],
+  ["VirtualService", `{http: [{${to("pay.bank.mesh")}}] ${PRIVATE}}`, DESTINATION],
+  [
+    "VirtualService",
+    `{hosts: [web], http: [{${to("web")}, mirror: {host: pay.bank.mesh}}]}`,
+    "spec.http[0].mirror.host",
+  ],
+  [
+    "VirtualService",
+    `{hosts: [web], tcp: [{${to("pay.bank.mesh")}}]}`,
+    "spec.tcp[0].route[0].destination.host",
+  ],
+  ["VirtualService", "{hosts: [web], http: [{delegate: {name: a}}]}", "spec.http[0].delegate"],
+  ["VirtualService", vs("shop.example.com", "web", AT_GATEWAY)],
+  ["VirtualService", vs("bank.example.com", "web", AT_GATEWAY), "spec.hosts[0]"],
+  ["VirtualService", vs("*", "web", AT_GATEWAY), "spec.hosts[0]"],
+  ["VirtualService", vs("shop.example.com", "web", ", gateways: [edge/future]"), "spec.hosts[0]"],
+  ["VirtualService", vs("shop.example.com", "pay.bank.mesh", AT_GATEWAY + PRIVATE), DESTINATION],
+  [
+    "VirtualService",
+    `{hosts: [shop.example.com], tcp: [{${to("web")}}] ${AT_GATEWAY}}`,
+    "spec.tcp[0].match",
+  ],
+  ["VirtualService", vs("shop.example.com", "web", AT_WIDE)],
+  ["VirtualService", `{hosts: ["*"], tcp: [{match: [{port: 5433}], ${to("web")}}] ${AT_WIDE}}`],
+  ...["bank.org", "*", "bank.example.com", "old.example.com", "*.example.com"].map(
+    (host) => ["VirtualService", vs(host, "web", AT_WIDE), "spec.hosts[0]"] as const,
+  ),
+  ["VirtualService", passed("web", "web.shop.mesh", "")],
+  ["VirtualService", passed("*.example.com", "a.example.com", PRIVATE)],
+  ...[
+    passed("shop.example.com", "bank.example.com", AT_GATEWAY),
+    passed("future.example.com", "other.example.com", PRIVATE),
+  ].map((spec) => ["VirtualService", spec, "spec.tls[0].match[0].sniHosts[0]"] as const),
+  ["DestinationRule", tls("web", "{mode: DISABLE}")],
+  ["DestinationRule", `{host: pay.bank.mesh ${PRIVATE}}`],
+  ["DestinationRule", '{host: "*"}', "spec.host"],
+  ["DestinationRule", "{host: api.example.com}", "spec.host"],
+  [
+    "DestinationRule",
+    tls("pay.bank.mesh", "{mode: DISABLE}", PRIVATE),
+    "spec.trafficPolicy.tls.mode",
+  ],
+  [
+    "DestinationRule",
+    tls("web", "{mode: MUTUAL, credentialName: bank}"),
+    "spec.trafficPolicy.tls.credentialName",
+  ],
+  [
+    "DestinationRule",
+    "{host: web, subsets: [{name: a, trafficPolicy: {portLevelSettings: [{port: {number: 80}, tls: {mode: SIMPLE, caCertificates: /etc/a}}]}}]}",
+    "spec.subsets[0].trafficPolicy.portLevelSettings[0].tls.caCertificates",
+  ],
+  ...(["HTTPRoute", "GRPCRoute", "TCPRoute", "TLSRoute"] as const).flatMap((kind) => [
+    [kind, route(OWN_PARENT)] as const,
+    [kind, route('{group: "", kind: Service, name: pay.bank}'), "spec.parentRefs[0]"] as const,
+    [
+      kind,
+      route(OWN_PARENT, "{name: pay.bank, port: 80}"),
+      "spec.rules[0].backendRefs[0]",
+    ] as const,
+  ]),
+  ["UDPRoute", route("{name: api, namespace: edge}"), "spec.parentRefs[0]"],
+  ["HTTPRoute", route("{name: api, namespace: edge, sectionName: shop}")],
+  ["HTTPRoute", route("{name: api, namespace: edge}"), "spec.parentRefs[0]"],
+  ["HTTPRoute", route("{name: api, namespace: edge, sectionName: all}"), "spec.parentRefs[0]"],
+  ["HTTPRoute", route("{name: api, namespace: edge, sectionName: open}"), "spec.parentRefs[0]"],
+  [
+    "HTTPRoute",
+    route("{group: networking.istio.io, kind: ServiceEntry, name: api}"),
+    "spec.parentRefs[0]",
+  ],
+  [
+    "HTTPRoute",
+    route(
+      OWN_PARENT,
+      "{group: networking.istio.io, kind: Hostname, name: pay.bank.mesh, port: 80}",
+    ),
+    "spec.rules[0].backendRefs[0]",
+  ],
+  [
+    "HTTPRoute",
+    `{parentRefs: [${OWN_PARENT}], rules: [{filters: [{type: RequestMirror, requestMirror: {backendRef: {name: pay.bank, port: 80}}}]}]}`,
+    "spec.rules[0].filters[0].requestMirror.backendRef",
+  ],
+  ["Rollout", "{from: {host: web, subset: a}, to: {host: web, subset: b}}"],
+  ["Rollout", "{from: {host: pay.bank.mesh}, to: {host: web}}", "spec.from.host"],
+  ["Rollout", "{from: {host: web}, to: {host: pay.bank.mesh}}", "spec.to.host"],
+  ["BackendTLSPolicy", backendTls("Service", "web")],
+  [
+    "BackendTLSPolicy",
+    backendTls("ServiceEntry", "api", "networking.istio.io"),
+    "spec.targetRefs[0]",
+  ],
+  ["RequestAuthentication", "{jwtRules: [{issuer: https://id.example.com}]}"],
+  ["RequestAuthentication", "{jwtRules: [{issuer: http://169.254.169.254}]}", "spec.jwtRules"],
+  ["RequestAuthentication", "{jwtRules: [{jwksUri: http://127.0.0.1:8500/v1}]}", "spec.jwtRules"],
+  ["Sidecar", '{egress: [{hosts: ["./*"]}]}'],
+  ["Sidecar", "{ingress: [{port: {number: 22}}]}", "spec.ingress"],
+  [
+    "Sidecar",
+    '{egress: [{port: {number: 53}, bind: 127.0.0.1, hosts: ["./*"]}]}',
+    "spec.egress[0]",
+  ],
+  ["Workload", "{hosts: [vm-1], serviceAccount: web, process: {uid: 0}}", "kind"],
+  ["ServiceEntry", entry("pay.bank.mesh", PRIVATE), "kind"],
+  ["WorkloadEntry", "{address: 127.0.0.1}", "kind"],
+  ["WorkloadGroup", "{template: {serviceAccount: web}}", "kind"],
+  ["ProxyConfig", "{concurrency: 1}", "kind"],
+  ["Gateway", '{servers: [{port: {number: 22, name: a, protocol: TCP}, hosts: ["*"]}]}', "kind"],
+  [
+    "KubernetesGateway",
+    `{gatewayClassName: istio, listeners: [${listener("a", 80, "{}")}]}`,
+    "kind",
+  ],
+  ["ListenerSet", `{parentRef: {name: api}, listeners: [${listener("a", 80, "{}")}]}`, "kind"],
+  ["GatewayClass", "{controllerName: example.com/other}", "kind"],
+];
+
+test("a writer may apply what stays within the namespace, and each refusal names the field", () => {
+  const found = CASES.map(([kind, spec]) => [kind, spec, ...refusedPaths(resource(kind, spec))]);
+  expect(found).toEqual(CASES.map((one) => [...one] as string[]));
+});
+
+test("a kind without a case here is refused", () => {
+  for (const kind of KIND_NAMES.filter((one) => !CASES.some(([k]) => k === one))) {
+    const document = { ...typeOf(kind), metadata: { name: "x", namespace: "shop" }, spec: {} };
+    expect([kind, refusedPaths(document)]).toEqual([kind, ["kind"]]);
+  }
+});
+
+test("a writer changes nothing in other namespaces, also with a similar name", () => {
+  for (const namespace of ["bank", "shop-2", "istio-system", "default"])
+    expect(refusedPaths(resource("AuthorizationPolicy", "{}", `${namespace}/x`))).toEqual([
+      "metadata.namespace",
+    ]);
+});
+
+test("a writer tunes a Workload, and moves it to no other process, host, port or name", () => {
+  const edited = (spec: string, labels?: string): string[] =>
+    refusedPaths(resource("Workload", `{${spec}}`, "shop/web", labels));
+  const whole = `${WEB}, ${SERVICES}`;
+  expect(edited(`${whole}, weight: 3, probe: {httpGet: {port: 8080}}`, "{version: v2}")).toEqual(
+    [],
+  );
+  expect(edited(whole.replace("port: 80,", "port: 81, protocol: HTTP,"))).toEqual([]);
+  for (const [from, by, path] of [
+    ["{user: web}", "{uid: 0}", "spec.process"],
+    ["{user: web}", "{others: true}", "spec.process"],
+    ["vm-1", "vm-2", "spec.hosts"],
+    ["services:", "hostSelector: {matchLabels: {a: b}}, services:", "spec.hostSelector"],
+    ["serviceAccount: web", "serviceAccount: other", "spec.serviceAccount"],
+    ["8080", "22", "spec.services"],
+    ["8080", "8080, protocol: UDP", "spec.services"],
+    ["name: web", "name: pay", "spec.services"],
+    ["services:", "probe: {exec: {command: [id]}}, services:", "spec.probe.exec"],
+    ["services:", "probe: {httpGet: {port: 8500}}, services:", "spec.probe"],
+    ["services:", "probe: {httpGet: {port: 8080, host: 10.0.0.9}}, services:", "spec.probe"],
+    ["services:", "ports: {http: 22}, services:", "spec.ports"],
+  ] as const)
+    expect([by, edited(whole.replace(from, by))]).toEqual([by, [path]]);
+  expect(edited(whole, "{topology.istio.io/network: far}")).toHaveLength(1);
+  expect(edited(whole, "{ironmesh.dev/task-workload: web}")).toHaveLength(1);
+  expect(refusedPaths(resource("Workload", EDGE, "shop/edge", "{istio: ingress}"))).toHaveLength(1);
+});
+
+test("a writer routes the services of the namespace's TaskWorkloads, and cannot write one", () => {
+  const tasks = resource(
+    "TaskWorkload",
+    "{source: nomad, nomad: {namespace: a, job: b}, serviceAccount: api, services: [{name: api, ports: [{port: 80}]}]}",
+  );
+  expect(refusedPaths(tasks)).toEqual(["kind"]);
+  const after = resource("HTTPRoute", route('{group: "", kind: Service, name: api}'));
+  expect(check?.([{ before: undefined, after, subject: after }], [...MESH, tasks])).toEqual([]);
+  expect(refusedPaths(after)).toEqual(["spec.parentRefs[0]"]);
+});
+
+test("a writer neither replaces nor deletes what only an admin could write", () => {
+  expect(refusedPaths(resource("DestinationRule", "{host: web}", "shop/by-admin"))).toEqual([
+    "spec.host",
+  ]);
+  for (const before of MESH)
+    expect(check?.([{ before, after: undefined, subject: before }], MESH)).toHaveLength(1);
+});
+
+test("a namespace that is full accepts no more resources from a writer, but may shrink", () => {
+  const one = resource("AuthorizationPolicy", "{}");
+  const full = Array.from({ length: NAMESPACE_RESOURCES_MAX }, () => one);
+  const created = [{ before: undefined, after: one, subject: one }];
+  expect(check?.(created, full.slice(1))).toEqual([]);
+  expect(check?.(created, full)[0]?.reason).toContain("more than 500 resources");
+  expect(check?.([{ before: one, after: undefined, subject: one }], [...full, one])).toEqual([]);
+  const large = { ...one, metadata: { ...one.metadata, annotations: { a: "a".repeat(2 ** 20) } } };
+  expect(refusedPaths(large)).toEqual([""]);
+});
+
+test("a writer cannot multiply what every agent compiles: routes, ports and labels are bounded", () => {
+  const many = (count: number, one: (i: number) => string): string =>
+    Array.from({ length: count }, (_, i) => one(i)).join(", ");
+  const routes = (count: number): string =>
+    `{hosts: [web], http: [{match: [${many(count, (i) => `{port: ${i + 1}}`)}], route: [${many(50, () => "{destination: {host: web}, weight: 2}")}]}]}`;
+  expect(refusedPaths(resource("VirtualService", routes(30)))).toEqual([]);
+  expect(refusedPaths(resource("VirtualService", routes(50)))).toEqual([""]);
+  const ports = many(33, (i) => `{port: ${i + 1}, targetPort: 8080}`);
+  const wide = `{${WEB}, services: [{name: web, ports: [${ports}]}]}`;
+  expect(refusedPaths(resource("Workload", wide, "shop/web"))).toEqual(["spec.services"]);
+  const labels = `{${many(200, (i) => `label-${i}: a`)}}`;
+  expect(refusedPaths(resource("Workload", `{${WEB}, ${SERVICES}}`, "shop/web", labels))).toEqual([
+    "metadata.labels",
+  ]);
+});
+
+test("a wildcard or many hosts do not multiply a writer's routes past the quota", () => {
+  const matches = (count: number): string =>
+    Array.from({ length: count }, (_, i) => `{uri: {exact: /${i}}}`).join();
+  const refused = (hosts: string, count: number, more = PRIVATE): string[] => {
+    const spec = `{hosts: [${hosts}], http: [{match: [${matches(count)}], ${to("web")}}] ${more}}`;
+    return refusedPaths(resource("VirtualService", spec));
+  };
+  expect([refused('"*.mesh"', 20), refused('"*.mesh"', 21)]).toEqual([[], [""]]);
+  const hosts = Array.from({ length: 50 }, (_, i) => `s${i}.shop.mesh`).join();
+  expect([refused(hosts, 40), refused(hosts, 41)]).toEqual([[], [""]]);
+  expect(refused('"*.a.example.com"', 41, AT_WIDE)).toEqual([]);
+});
+
+test("an admin's change cannot give a writer's stored route another namespace's traffic", () => {
+  const named = (title: string) => MESH.find((one) => titleOf(one) === title) as ResourceDocument;
+  const stored = [
+    resource("VirtualService", vs("web", "web"), "shop/short"),
+    resource("VirtualService", vs("a.example.com", "web.shop.mesh", AT_WIDE), "shop/outside"),
+  ];
+  const affected = (
+    subject: ResourceDocument,
+    isDeleted = false,
+    mesh = MESH,
+    written = "shop",
+  ) => {
+    const before = mesh.find((one) => refOf(one) === refOf(subject));
+    const edit = { before, after: isDeleted ? undefined : subject, subject };
+    const problems = laterCheck(new Set([written]))([edit], [...mesh, ...stored]);
+    return problems.map(({ document }) => document);
+  };
+  const server = `{port: {number: 81, name: http, protocol: HTTP}, hosts: ["shop/*.example.com", a.example.com]}`;
+  const narrowed = resource("Gateway", `{servers: [${server}]}`, "edge/wide");
+  expect(affected(narrowed)).toEqual(["VirtualService shop/outside"]);
+  expect(affected(narrowed, false, MESH, "bank")).toEqual([]);
+  // A deleted service does no harm until something else takes its name.
+  const web = named("Workload shop/web");
+  expect(affected(web, true)).toEqual([]);
+  const taken = resource("ServiceEntry", entry("web"), "bank/web");
+  expect(affected(taken)).toEqual([]);
+  const without = MESH.filter((one) => one !== web);
+  expect(affected(taken, false, without)).toEqual(["VirtualService shop/short"]);
+});
+
+/** What the agents' own compiler makes of the mesh for the bank's host, without the routes of the shop's services. */
+function bankSees(...more: readonly ResourceDocument[]): unknown {
+  const resources = [...MESH, ...more];
+  const hosts = ["shop/web", "bank/pay"].map((account, i) => ({
+    ...{ name: `vm-${i + 1}`, addresses: [`10.0.0.${i + 1}`], serviceAccounts: [account] },
+  }));
+  const catalog = new EmbeddedCatalog().view({
+    resources,
+    hosts,
+    reservations: [],
+    discovered: [],
+    nowMs: 0,
+  });
+  if (!catalog.ok) throw new Error(JSON.stringify(catalog.error));
+  const { services, clusters, workloads } = compile({
+    ...{ epoch: 1, version: 1, resources, ...catalog.value },
+    mesh: { trustDomain: "mesh", rootNamespace: "istio-system", outboundPolicy: "allow_any" },
+    host: { name: "vm-2", addresses: ["10.0.0.2"] },
+    slots: new SlotBook(16, 500).draft(),
+    ports: new PortBook().draft(),
+  }).snapshot;
+  const isShops = (index: number): boolean => services[index]?.host.endsWith(".shop.mesh") === true;
+  const reached = JSON.stringify(services.filter((_, i) => isShops(i))).matchAll(
+    /"cluster":(\d+)/g,
+  );
+  return {
+    workloads,
+    services: services.filter((_, i) => !isShops(i)),
+    clusters: clusters.filter(({ service }) => !isShops(service)),
+    leavesShop: [...reached].some(([, index]) => !isShops(clusters[Number(index)]?.service ?? -1)),
+  };
+}
+
+test("nothing that a writer may apply changes how another namespace's host calls or serves others", () => {
+  const before = bankSees();
+  for (const [kind, spec] of CASES.filter(([, , path]) => path === undefined))
+    expect([spec, bankSees(resource(kind, spec))]).toEqual([spec, before]);
+  for (const spec of [vs("pay.bank", "web"), vs("web", "pay.bank.mesh")])
+    expect(bankSees(resource("VirtualService", spec))).not.toEqual(before);
+});

@@ -1,0 +1,198 @@
+// The resources that a writer of a namespace may create, change and delete. A kind without a rule here needs an admin.
+// Pure: Mesh calls the check with the state that it is about to change. docs/operators.md has the table.
+import type { TrafficPolicySpec } from "../../agent/api/networking/destination-rule.ts";
+import { isAdmin, isRole, type Role, writerOf, writtenBy } from "../../agent/api/operator/roles.ts";
+import { isKind, type Kind, kindOf, type SpecOfKind, titleOf } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { Problem } from "../../agent/base/result.ts";
+import { keyUrlsOf } from "../../agent/policy/compile/workloads/request-authentication.ts";
+import type { Edit, EditCheck } from "../model/edits.ts";
+import { NamespaceView } from "./namespace-view.ts";
+import {
+  attachedRouteExcesses,
+  type Excess,
+  KEEP_PRIVATE,
+  notOwn,
+  routeCountOf,
+  virtualServiceExcesses,
+  WILDCARD_HOSTS,
+} from "./route-rules.ts";
+import { telemetryExcesses } from "./telemetry-rules.ts";
+import { workloadExcesses } from "./workload-rules.ts";
+
+/** Every agent compiles every route, so a writer cannot grow a namespace beyond these. Workloads do not count as resources. */
+export const NAMESPACE_RESOURCES_MAX = 500;
+export const NAMESPACE_CHARS_MAX = 1_048_576;
+const NAMESPACE_ROUTES_MAX = 2_000;
+export const PROBLEMS_MAX = 100;
+
+type Rule<K extends Kind> = (spec: SpecOfKind[K], own: NamespaceView) => Iterable<Excess>;
+/** Agents apply these kinds to workloads and services of the resource's namespace only. */
+const anything = (): Excess[] => [];
+
+const RULES: { readonly [K in Kind]?: Rule<K> } = {
+  AuthorizationPolicy: anything,
+  PeerAuthentication: anything,
+  RateLimit: anything,
+  ConcurrencyLimit: anything,
+  ReferenceGrant: anything,
+  Telemetry: telemetryExcesses,
+  VirtualService: virtualServiceExcesses,
+  HTTPRoute: attachedRouteExcesses,
+  GRPCRoute: attachedRouteExcesses,
+  TCPRoute: attachedRouteExcesses,
+  TLSRoute: attachedRouteExcesses,
+  UDPRoute: attachedRouteExcesses,
+  DestinationRule: destinationRuleExcesses,
+  Sidecar: sidecarExcesses,
+  RequestAuthentication: (spec, own) =>
+    keyUrlsOf(spec)
+      .filter((url) => !own.fetchesKeysFrom(url))
+      .map((url) => [
+        "spec.jwtRules",
+        `make agents and servers fetch ${url}: write the keys in \`jwks\`, or use a URL that the mesh already uses`,
+      ]),
+  Rollout: (spec, own) =>
+    (["from", "to"] as const)
+      .filter((side) => !own.owns(spec[side].host))
+      .map((side) => [`spec.${side}.host`, notOwn(spec[side].host, own)]),
+  BackendTLSPolicy: ({ targetRefs }, own) =>
+    targetRefs.flatMap(({ kind, name }, i) =>
+      kind === "Service" && own.owns(name) ? [] : [[`spec.targetRefs[${i}]`, notOwn(name, own)]],
+    ),
+};
+
+/** The kinds that a writer may create. */
+export const WRITABLE_KINDS: readonly Kind[] = Object.keys(RULES).filter(isKind);
+
+/** The check for an operator with these roles. Its problems name the fields that need another role. Undefined: an admin needs none. */
+export function writerCheck(roles: readonly Role[]): EditCheck | undefined {
+  if (isAdmin(roles)) return undefined;
+  const written = writtenBy(roles);
+  return (edits, documents) =>
+    [...Map.groupBy(edits, (edit) => edit.subject.metadata.namespace)]
+      .flatMap(([namespace, some]) => {
+        if (!written.includes(namespace)) return some.map(outside);
+        const full = quotaProblems(namespace, some, documents);
+        if (full.length > 0) return full;
+        const own = NamespaceView.forWriting(namespace, documents);
+        return some.flatMap((edit) =>
+          [...excessesOf(edit, own)].map(([path, reason]) =>
+            problem(edit, path, `${reason}; only an admin may write this`),
+          ),
+        );
+      })
+      .slice(0, PROBLEMS_MAX);
+}
+
+function outside(edit: Edit): Problem {
+  const { namespace } = edit.subject.metadata;
+  const role = writerOf(namespace);
+  const needed = isRole(role) ? `${role} or admin` : "admin";
+  return problem(edit, "metadata.namespace", `is ${namespace}, which needs the role ${needed}`);
+}
+
+const problem = ({ subject }: Edit, path: string, reason: string): Problem => ({
+  document: titleOf(subject),
+  path,
+  reason,
+  severity: "error",
+});
+
+/** The stored form counts too: a writer cannot replace or delete a resource that only an admin could write. */
+function* excessesOf({ before, after, subject }: Edit, own: NamespaceView): Iterable<Excess> {
+  const kind = kindOf(subject);
+  if (kind === "Workload") return yield* workloadExcesses(before, after);
+  if (!isKind(kind) || RULES[kind] === undefined)
+    return yield ["kind", `is ${subject.kind}, which affects hosts or other namespaces`];
+  const fresh = after === undefined ? [] : specExcesses(after, own);
+  yield* fresh;
+  if (fresh.length === 0 && before !== undefined)
+    for (const [path, reason] of specExcesses(before, own))
+      yield [path, `of the stored resource ${reason}`];
+}
+
+/** The fields of a resource that need an admin. Empty for a kind that writers cannot create. */
+export function specExcesses(document: ResourceDocument, own: NamespaceView): Excess[] {
+  const kind = kindOf(document);
+  // checkResource() has held each spec to the schema of its kind.
+  const rule = (isKind(kind) ? RULES[kind] : undefined) as Rule<Kind> | undefined;
+  return [...(rule?.(document.spec as SpecOfKind[Kind], own) ?? [])];
+}
+
+/** A namespace over its quota may still shrink. */
+function quotaProblems(
+  namespace: string,
+  edits: readonly Edit[],
+  documents: readonly ResourceDocument[],
+): Problem[] {
+  const stored = documents.filter(({ metadata }) => metadata.namespace === namespace);
+  const quotas: readonly (readonly [number, string, (one: ResourceDocument) => number])[] = [
+    [NAMESPACE_RESOURCES_MAX, "resources", ({ kind }) => (kind === "Workload" ? 0 : 1)],
+    [
+      NAMESPACE_ROUTES_MAX,
+      `routes (matches times destinations times hosts; a wildcard host counts as ${WILDCARD_HOSTS})`,
+      routeCountOf,
+    ],
+    [NAMESPACE_CHARS_MAX, "characters of JSON", (one) => JSON.stringify(one).length],
+  ];
+  return quotas.flatMap(([max, unit, sizeOf]) => {
+    const sum = (some: readonly (ResourceDocument | undefined)[]): number =>
+      some.reduce((total, one) => total + (one === undefined ? 0 : sizeOf(one)), 0);
+    const growth = sum(edits.map(({ after }) => after)) - sum(edits.map(({ before }) => before));
+    if (growth <= 0 || sum(stored) + growth <= max) return [];
+    const reason = `namespace ${namespace} would have more than ${max} ${unit}: delete some, or ask an admin`;
+    return { path: "", reason, severity: "error" as const };
+  });
+}
+
+const HOST_FILES = ["caCertificates", "caCrl", "clientCertificate", "privateKey"] as const;
+
+function* destinationRuleExcesses(
+  spec: SpecOfKind["DestinationRule"],
+  own: NamespaceView,
+): Iterable<Excess> {
+  const isOwn = own.owns(spec.host);
+  if (!isOwn && !own.isPrivate(spec.exportTo) && spec.workloadSelector === undefined)
+    yield ["spec.host", `${notOwn(spec.host, own)}: ${KEEP_PRIVATE}`];
+  yield* trafficPolicyExcesses(spec.trafficPolicy, "spec.trafficPolicy", isOwn);
+  for (const [i, { trafficPolicy }] of (spec.subsets ?? []).entries())
+    yield* trafficPolicyExcesses(trafficPolicy, `spec.subsets[${i}].trafficPolicy`, isOwn);
+}
+
+function* trafficPolicyExcesses(
+  policy: TrafficPolicySpec | undefined,
+  path: string,
+  isOwn: boolean,
+): Iterable<Excess> {
+  if (policy === undefined) return;
+  for (const name of ["tunnel", "proxyProtocol"] as const)
+    if (policy[name] !== undefined && !isOwn)
+      yield [`${path}.${name}`, "changes how agents connect to a service of another namespace"];
+  yield* tlsExcesses(policy.tls, `${path}.tls`, isOwn);
+  for (const [i, { tls }] of (policy.portLevelSettings ?? []).entries())
+    yield* tlsExcesses(tls, `${path}.portLevelSettings[${i}].tls`, isOwn);
+}
+
+function* tlsExcesses(
+  tls: TrafficPolicySpec["tls"],
+  path: string,
+  isOwn: boolean,
+): Iterable<Excess> {
+  if (tls === undefined) return;
+  if (tls.credentialName !== undefined)
+    yield [`${path}.credentialName`, "names a secret, and secrets belong to the whole mesh"];
+  for (const name of HOST_FILES)
+    if (tls[name] !== undefined)
+      yield [`${path}.${name}`, "makes agents read a file of their host"];
+  // The agent's own connections bypass the redirect of its host.
+  if (!isOwn && tls.mode !== "ISTIO_MUTUAL")
+    yield [`${path}.mode`, "turns off mTLS to a service of another namespace"];
+}
+
+function* sidecarExcesses({ ingress = [], egress = [] }: SpecOfKind["Sidecar"]): Iterable<Excess> {
+  if (ingress.length > 0) yield ["spec.ingress", "takes ports, sockets and files of hosts"];
+  for (const [i, { bind, captureMode }] of egress.entries())
+    if (bind !== undefined || captureMode === "NONE")
+      yield [`spec.egress[${i}]`, "takes a port of hosts (bind, captureMode NONE)"];
+}

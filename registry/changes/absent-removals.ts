@@ -1,0 +1,41 @@
+// Tells a removal for absence from an expulsion, for hosts that have a session when the removal arrives. That happens if a host returns
+// during the commit, or if its server was cut off from Consul. An expelled host stays out; one that was absent must join again.
+import type { Log } from "../../agent/base/log.ts";
+import type { Publication } from "../model/units.ts";
+import type { Hub } from "../push/hub.ts";
+import type { Store } from "../store/store.ts";
+
+/** Bounds the audit read of a server that is far behind. */
+const VERSIONS_MAX = 1_000;
+const REMOVAL = /^remove host ([^\s:]+)(: away for )?/;
+
+/** The reason in the audit line of a removal for absence. */
+export const absenceReason = (awayMs: number): string => `away for ${Math.round(awayMs / 1_000)} s`;
+
+/** Names of connected hosts that `next` removes for absence, according to the audit. Never rejects. */
+export async function removedForAbsence(
+  next: Publication,
+  { hub, store, log }: { readonly hub: Hub; readonly store: Store; readonly log: Log },
+): Promise<ReadonlySet<string>> {
+  const open = new Set(
+    hub
+      .removedBy(next)
+      .filter(({ name, removeAfterMs }) => removeAfterMs !== undefined && hub.hasSession(name))
+      .map(({ name }) => name),
+  );
+  const absent = new Set<string>();
+  if (open.size === 0) return absent;
+  try {
+    const { records } = await store.auditAfter(hub.latest?.position.version ?? 0, VERSIONS_MAX);
+    for (const { what } of records) {
+      const [, name = "", absence] = REMOVAL.exec(what) ?? [];
+      // Only the first removal of a name counts: a later one is that of a successor.
+      if (open.delete(name) && absence !== undefined) absent.add(name);
+    }
+  } catch (cause) {
+    log.warn("cannot read why connected hosts were removed; they count as expelled", {
+      cause: String(cause),
+    });
+  }
+  return absent;
+}

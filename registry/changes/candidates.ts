@@ -1,0 +1,97 @@
+// From a stored state to the mesh that agents would get: derived Workloads, the catalog and the units.
+// Each step reuses what it made for an unchanged document or host, and finds that by the object's identity.
+
+import { refOf } from "../../agent/api/resource.ts";
+import type { MeshSettings, ResourceDocument } from "../../agent/api/session/session.ts";
+import type { Clock } from "../../agent/base/clock.ts";
+import { ok, type Problem, type Result } from "../../agent/base/result.ts";
+import { isSameJson } from "../../agent/base/same-json.ts";
+import type { Catalog } from "../catalog/catalog.ts";
+import { withPendingStep } from "../model/adoption-steps.ts";
+import { withGroupMembers } from "../model/group-members.ts";
+import type { HostForms } from "../model/host-capabilities.ts";
+import { networkGateways } from "../model/network-gateways.ts";
+import { withSelectedHosts } from "../model/selected-hosts.ts";
+import { withTaskMembers } from "../model/task-members.ts";
+import { UnitBook } from "../model/units.ts";
+import type { MeshState } from "../store/store.ts";
+import type { Candidate } from "./check-compiles.ts";
+
+export interface CandidatesDeps {
+  readonly catalog: Catalog;
+  readonly forms: HostForms;
+  readonly clock: Clock;
+}
+
+/** The Workloads that agents get: selectors are resolved, and members of groups and tasks are added. */
+export const withAllWorkloads = (stored: MeshState) =>
+  withTaskMembers(withGroupMembers(withSelectedHosts(withPendingStep(stored))));
+
+export class Candidates {
+  readonly #settings: MeshSettings;
+  readonly #deps: CandidatesDeps;
+  readonly #units: UnitBook;
+  /** The last candidate's documents that are not stored as they are, by refOf(). */
+  #derived: ReadonlyMap<string, ResourceDocument> = new Map();
+  #published: Candidate | undefined;
+
+  constructor(settings: MeshSettings, deps: CandidatesDeps) {
+    this.#settings = settings;
+    this.#deps = deps;
+    this.#units = new UnitBook(deps.forms);
+  }
+
+  /** The store holds this candidate's state. */
+  keep(candidate: Candidate): void {
+    this.#published = candidate;
+  }
+
+  /** As make(), for a state that the store returned. */
+  ofStored(stored: MeshState): Result<Candidate, readonly Problem[]> {
+    const known = this.#published;
+    const isKnown =
+      known?.state.epoch === stored.epoch &&
+      known.state.version === stored.version &&
+      // Secrets can change without a version.
+      isSameJson(known.state.secrets, stored.secrets);
+    return isKnown ? ok(known) : this.make(stored);
+  }
+
+  /** An error names the resources that contradict each other. */
+  make(stored: MeshState): Result<Candidate, readonly Problem[]> {
+    const { state: fresh, unready, warnings } = withAllWorkloads(stored);
+    const state = this.#withKnownDocuments(fresh, stored);
+    const catalog = this.#deps.catalog.view({
+      resources: state.resources.map(({ document }) => document),
+      hosts: state.hosts,
+      reservations: state.allocations,
+      discovered: state.discovered,
+      unready,
+      nowMs: this.#deps.clock.wallMs(),
+    });
+    if (!catalog.ok) return catalog;
+    return ok({
+      state,
+      catalog: { ...catalog.value, warnings: [...catalog.value.warnings, ...warnings] },
+      publication: this.#units.publish(state, catalog.value, this.#settings),
+      mesh: { ...this.#settings, networkGateways: networkGateways(state) },
+    });
+  }
+
+  /** Replaces each derived document by the last candidate's object if the two are equal. */
+  #withKnownDocuments(state: MeshState, stored: MeshState): MeshState {
+    if (state.resources === stored.resources) return state;
+    const rows = new Set(stored.resources);
+    const derived = new Map<string, ResourceDocument>();
+    const resources = state.resources.map((row) => {
+      if (rows.has(row)) return row;
+      const ref = refOf(row.document);
+      const known = this.#derived.get(ref);
+      const document = known && isSameJson(known, row.document) ? known : row.document;
+      derived.set(ref, document);
+      return { ...row, document };
+    });
+    this.#derived = derived;
+    return { ...state, resources };
+  }
+}

@@ -1,0 +1,151 @@
+// Decides what a change breaks, and compiles as little as possible for that: a slice of the mesh where one exists (trial-slice.ts).
+// The number of shared counters is a property of the whole mesh. A whole trial measures it, and each slice adds its growth to that figure.
+import { titleOf } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { Problem } from "../../agent/base/result.ts";
+import {
+  type Candidate,
+  COMPILED_HOSTS_MAX,
+  hostsToCompile,
+  problemKey,
+  SLOTS_MAX,
+  type Trial,
+  trialOf,
+  WRITER_SLOTS_MAX,
+} from "./check-compiles.ts";
+import { type Slice, sliceOf } from "./trial-slice.ts";
+
+/** Up to this many units an operator's change is tried on the whole mesh, which is cheap there. */
+const SMALL_UNITS_MAX = 200;
+/** A whole trial includes this many of the hosts that need the most counters, so that the estimate cannot lose sight of them. */
+const HEAVY_HOSTS_MAX = 4;
+
+export interface TriedChange {
+  readonly current: Candidate | undefined;
+  readonly candidate: Candidate;
+  readonly put: readonly ResourceDocument[];
+  readonly removed: readonly ResourceDocument[];
+  readonly isByWriter: boolean;
+}
+
+export interface Verdict {
+  /** Problems of the documents that the change puts, and all others that are new. */
+  readonly problems: readonly Problem[];
+  /** Call it when the change is committed. */
+  adopt(): void;
+}
+
+/** The last committed change that was tried. Later joins and other servers' changes become part of the next slice. */
+interface Baseline {
+  readonly candidate: Candidate;
+  /** An estimate of the counters of the host that needs most. */
+  readonly slotCount: number;
+  /** By host: the measured counters of the heaviest ones, and the growth of any since then. */
+  readonly weights: ReadonlyMap<string, number>;
+}
+
+export class ChangeTrials {
+  #baseline: Baseline | undefined;
+
+  async judge(change: TriedChange): Promise<Verdict> {
+    const sample = hostsToCompile(change.candidate.state, [...change.put, ...change.removed]);
+    const tried = (await this.#trySlice(change, sample)) ?? (await this.#tryWhole(change, sample));
+    return {
+      problems: tried.problems,
+      adopt: () => {
+        this.#baseline = tried.baseline;
+      },
+    };
+  }
+
+  /** Undefined: only a whole trial can decide. */
+  async #trySlice(change: TriedChange, sample: readonly string[]) {
+    const { current, candidate, put, removed, isByWriter } = change;
+    const last = this.#baseline;
+    const { publication: after } = candidate;
+    const isSmall = after.unitCount <= SMALL_UNITS_MAX && put.length + removed.length > 0;
+    if (last === undefined || current === undefined || isSmall) return undefined;
+    const { publication: before } = last.candidate;
+    const bases = new Set([before, current.publication]);
+    const changed = [...bases].flatMap((base) => after.differenceTo(base));
+    const { services } = candidate.catalog;
+    const slice = sliceOf({
+      changed,
+      before,
+      after,
+      services,
+      sample,
+      hostsMax: COMPILED_HOSTS_MAX,
+    });
+    if (slice === undefined) return undefined;
+    const now = await trialOf(candidate, slice.hosts, slice);
+    const then = await trialOf(last.candidate, slice.hosts, slice);
+    const weights = new Map(last.weights);
+    let growth = 0;
+    for (const [host, count] of now.slotCounts) {
+      const more = count - (then.slotCounts.get(host) ?? 0);
+      if (more > 0) weights.set(host, (weights.get(host) ?? 0) + more);
+      growth = Math.max(growth, more);
+    }
+    const slotCount = last.slotCount + growth;
+    // The estimate is not exact, so it decides only far from the limit.
+    if (growth > 0 && slotCount > (isByWriter ? WRITER_SLOTS_MAX : SLOTS_MAX) / 2) return undefined;
+    const known = bases.size === 1 ? then : await trialBefore(change, now, slice.hosts, slice);
+    const found = { ...now, problems: newProblems(now, known, put) };
+    // Another document's warning may exist already outside of the slice. Only an operator's change shows warnings.
+    const hasReader = put.length + removed.length > 0;
+    const elsewhere = hasReader ? await trialBefore(change, found, sample) : NO_TRIAL;
+    return {
+      problems: newProblems(found, elsewhere, put),
+      baseline: { candidate, slotCount, weights },
+    };
+  }
+
+  async #tryWhole(change: TriedChange, sample: readonly string[]) {
+    const { current, candidate, put, isByWriter } = change;
+    const heavy = heaviest(this.#baseline?.weights ?? new Map()).map(([host]) => host);
+    const hosts = [...new Set([...sample, ...heavy])];
+    const now = await trialOf(candidate, hosts);
+    const slotCount = mostSlots(now);
+    const isGreedy = isByWriter && slotCount > WRITER_SLOTS_MAX;
+    const before =
+      isGreedy && current ? await trialOf(current, hosts) : await trialBefore(change, now, hosts);
+    const problems = newProblems(now, before, put);
+    if (isGreedy && slotCount > mostSlots(before)) {
+      const reason =
+        "the mesh would need more than half of an agent's shared counters: remove subsets, ports or limits, or ask an admin";
+      problems.push({ path: "", reason, severity: "error" });
+    }
+    return {
+      problems,
+      baseline: { candidate, slotCount, weights: new Map(heaviest(now.slotCounts)) },
+    };
+  }
+}
+
+const NO_TRIAL: Trial = { problems: [], slotCounts: new Map() };
+
+/** The trial of the mesh before the change, if a problem could be older than the change. */
+async function trialBefore(
+  { current, put }: TriedChange,
+  now: Trial,
+  hosts: readonly string[],
+  slice?: Slice,
+): Promise<Trial> {
+  const titles = new Set(put.map(titleOf));
+  const isNeeded = now.problems.some(({ document = "" }) => !titles.has(document));
+  return isNeeded && current !== undefined ? await trialOf(current, hosts, slice) : NO_TRIAL;
+}
+
+function newProblems(now: Trial, before: Trial, put: readonly ResourceDocument[]): Problem[] {
+  const known = new Set(before.problems.map(problemKey));
+  const titles = new Set(put.map(titleOf));
+  return now.problems.filter(
+    (one) => titles.has(one.document ?? "") || !known.has(problemKey(one)),
+  );
+}
+
+const mostSlots = ({ slotCounts }: Trial): number => Math.max(0, ...slotCounts.values());
+
+const heaviest = (weights: ReadonlyMap<string, number>): [string, number][] =>
+  [...weights].sort(([, a], [, b]) => b - a).slice(0, HEAVY_HOSTS_MAX);

@@ -1,0 +1,66 @@
+// Which hosts see the mesh's services and routes alike. One of them can stand for the others when all services must be compiled.
+// A host's outlook depends only on its gateways, and on those of its namespaces that have rules of their own.
+import { ROOT_NAMESPACE, titleOf } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { Problem } from "../../agent/base/result.ts";
+import type { Publication } from "../model/units.ts";
+import { hostsIn } from "./rule-words.ts";
+import { GUARDING, isGateway, isWide, ROUTING } from "./trial-slice.ts";
+
+interface Reach {
+  readonly exportTo?: readonly string[];
+  readonly workloadSelector?: unknown;
+  readonly parentRefs?: readonly { readonly namespace?: string }[];
+}
+
+/** Returns a function that gives equal texts for hosts of the same outlook. */
+export function outlooksOf(publication: Publication): (host: string) => string {
+  const rules = publication.resources.filter(({ kind }) => ROUTING.has(kind) || kind === "Sidecar");
+  const special = new Set(rules.flatMap(viewersOf));
+  const selecting = new Set(
+    rules
+      .filter(({ spec }) => (spec as Reach).workloadSelector !== undefined)
+      .map(({ metadata }) => metadata.namespace),
+  );
+  const roleOf = (workload: ResourceDocument): string => {
+    const { namespace } = workload.metadata;
+    if (isGateway(workload) || selecting.has(namespace) || selecting.has(ROOT_NAMESPACE))
+      return titleOf(workload);
+    return special.has(namespace) || special.has(ANY) ? namespace : "";
+  };
+  return (host) => {
+    const workloads = publication.workloadsOn(host);
+    // Gateways of one host can contend for a port, and that warning names the host.
+    if (workloads.filter(isGateway).length > 1) return `/${host}`;
+    return [...new Set(workloads.map(roleOf))].filter(Boolean).sort().join();
+  };
+}
+
+/** Stands for all namespaces. */
+const ANY = "/any";
+
+/** The namespaces that may see a service differently from the others because of this rule. */
+function viewersOf(rule: ResourceDocument): readonly string[] {
+  const { kind, spec } = rule;
+  const { namespace } = rule.metadata;
+  if (kind === "Sidecar") return [namespace === ROOT_NAMESPACE ? ANY : namespace];
+  const { exportTo, parentRefs = [] } = spec as Reach;
+  const owners = [
+    ...hostsIn(rule).map((name) => name.split(".")[1]),
+    ...parentRefs.map((parent) => parent.namespace),
+  ].filter((owner): owner is string => owner !== undefined && owner !== namespace);
+  const isPlain = exportTo === undefined && owners.length === 0;
+  return isPlain ? [] : [namespace, ...owners, ...(exportTo ?? [])];
+}
+
+/** Whether a host's own Workloads and policies need the document. A ServiceEntry that selects Workloads gives them ports. */
+export const isLocal = (document: ResourceDocument): boolean =>
+  document.kind === "ServiceEntry"
+    ? isWide(document)
+    : !ROUTING.has(document.kind) && document.kind !== "Sidecar";
+
+/** Whether the problem is one of a Workload or of its policies, and so does not come from the services that are left out. */
+export function isLocalProblem({ document = "" }: Problem): boolean {
+  const [kind = ""] = document.split(" ", 1);
+  return kind === "Workload" || GUARDING.has(kind);
+}

@@ -1,0 +1,185 @@
+// Finds probable mistakes in resources that the mesh accepts. A policy that is for no Workload has no effect, most often because of a
+// typing error.
+
+import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
+import type { ServiceEntrySpec } from "../../agent/api/networking/service-entry.ts";
+import {
+  kindOf,
+  ROOT_NAMESPACE,
+  readKubernetesGateway,
+  readWorkload,
+  titleOf,
+} from "../../agent/api/resource.ts";
+import { suggest } from "../../agent/api/schema/suggest.ts";
+import type { TargetRef } from "../../agent/api/schema/target-refs.ts";
+import type { AuthorizationPolicySpec } from "../../agent/api/security/security.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { Problem } from "../../agent/base/result.ts";
+import type { Labels } from "../../agent/policy/match/labels.ts";
+import { labelsHold } from "../../agent/policy/match/labels.ts";
+import { accountOfGroup } from "../model/group-members.ts";
+import type { Candidate } from "./check-compiles.ts";
+import { doubtsAboutGateways, doubtsAboutListeners } from "./lint-gateways.ts";
+
+const LABELS_SHOWN_MAX = 5;
+
+/** `titles`: the resources that somebody applies; `candidate`: the mesh with them. */
+export function doubtsAbout(
+  titles: readonly string[],
+  { catalog, state }: Pick<Candidate, "catalog" | "state">,
+): Problem[] {
+  if (titles.length === 0) return [];
+  const asked = new Set(titles);
+  const all = state.resources.map(({ document }) => document);
+  const workloads = all.filter(({ kind }) => kind === "Workload" || kind === "WorkloadEntry");
+  return [
+    ...catalog.warnings.filter(({ document = "" }) => asked.has(document)),
+    ...all.flatMap((one) =>
+      asked.has(titleOf(one))
+        ? [
+            ...unmatchedSelector(one, workloads),
+            ...unknownTargets(one, all),
+            ...doubtsAboutGateways(one, all),
+            ...doubtsAboutListeners(one, workloads),
+            ...memberless(one, workloads),
+          ]
+        : [],
+    ),
+  ];
+}
+
+/** What becomes of a kind of which no Workload has the labels. */
+const WITHOUT: { readonly [kind: string]: string } = {
+  ServiceEntry: "finds no endpoint",
+  Gateway: "is served by no host",
+};
+
+function unmatchedSelector(
+  document: ResourceDocument,
+  workloads: readonly ResourceDocument[],
+): Problem[] {
+  const [path, wanted] = selectorOf(document);
+  if (Object.keys(wanted).length === 0) return [];
+  const { namespace } = document.metadata;
+  const isGateway = document.kind === "Gateway";
+  // A Telemetry selects only workloads of its own namespace, also in the root namespace.
+  const isEverywhere = (namespace === ROOT_NAMESPACE && document.kind !== "Telemetry") || isGateway;
+  const labels = workloads
+    .filter(({ kind }) => kind === "Workload" || document.kind === "ServiceEntry")
+    .filter(({ spec }) => !isGateway || (spec as WorkloadSpec).process?.agent === true)
+    .filter(({ metadata }) => isEverywhere || metadata.namespace === namespace)
+    .map(labelsOf);
+  if (labels.some((given) => labelsHold(wanted, given))) return [];
+  const where = isEverywhere ? "" : ` of namespace ${namespace}`;
+  const without = WITHOUT[document.kind] ?? "holds for nobody";
+  const what = isGateway ? "Workload with `process: {agent: true}`" : "Workload";
+  const reason = `matches no ${what}${where}, so this ${document.kind} ${without}: ${advice(wanted, labels)}`;
+  return [{ document: titleOf(document), path, reason, severity: "warning" }];
+}
+
+/** Members of a group stand as a Workload of its name. */
+function memberless(document: ResourceDocument, workloads: readonly ResourceDocument[]): Problem[] {
+  if (document.kind !== "WorkloadGroup") return [];
+  const { namespace, name } = document.metadata;
+  const same = workloads.find(
+    ({ kind, metadata }) =>
+      kind === "Workload" && metadata.namespace === namespace && metadata.name === name,
+  );
+  const account = accountOfGroup(document);
+  if (same !== undefined && `${namespace}/${readWorkload(same).serviceAccount}` === account)
+    return [];
+  const reason =
+    same === undefined
+      ? `has no member yet: \`meshctl token create --host HOST --service-account ${account}\` makes a host one, \`meshctl grant add HOST ${account}\` one that has joined`
+      : `has no members: Workload ${namespace}/${name} has its name`;
+  return [{ document: titleOf(document), path: "spec.template", reason, severity: "warning" }];
+}
+
+const TARGETS: Readonly<Record<TargetRef["kind"], string>> = {
+  Service: "Service of a Workload",
+  ServiceEntry: "ServiceEntry with a workloadSelector",
+  Gateway: "Gateway of the Gateway API",
+  GatewayClass: "GatewayClass of a Gateway",
+};
+
+/** A policy for a service that no Workload backs, or for a Gateway that is not there, guards nobody. */
+function unknownTargets(
+  document: ResourceDocument,
+  all: readonly ResourceDocument[],
+): readonly Problem[] {
+  const { targetRefs = [] } = document.spec as Pick<AuthorizationPolicySpec, "targetRefs">;
+  if (targetRefs.length === 0) return [];
+  const { namespace } = document.metadata;
+  const known = all.flatMap((one) =>
+    targetsIn(one).filter(
+      ({ kind }) => kind === "GatewayClass" || one.metadata.namespace === namespace,
+    ),
+  );
+  return targetRefs.flatMap(({ kind, name }, i): Problem | readonly Problem[] => {
+    const about = { document: titleOf(document), severity: "warning" } as const;
+    const isMisplaced = kind === "GatewayClass" && namespace !== ROOT_NAMESPACE;
+    if (isMisplaced) {
+      const reason = `is GatewayClass, which only policies of namespace ${ROOT_NAMESPACE} can be for, so the policy holds for nobody there`;
+      return { ...about, path: `spec.targetRefs[${i}].kind`, reason };
+    }
+    const names = known.flatMap((one) => (one.kind === kind ? one.name : []));
+    if (names.includes(name)) return [];
+    const meant = suggest(name, names);
+    const advice = meant === undefined ? "" : `: did you mean \`${meant}\`?`;
+    const where = kind === "GatewayClass" ? "" : ` in namespace ${namespace}`;
+    const reason = `is no ${TARGETS[kind]}${where}, so the policy holds for nobody there${advice}`;
+    return { ...about, path: `spec.targetRefs[${i}].name`, reason };
+  });
+}
+
+/** Possible targets of policies. */
+function targetsIn(document: ResourceDocument): readonly Pick<TargetRef, "kind" | "name">[] {
+  const { metadata, spec } = document;
+  switch (kindOf(document)) {
+    case "Workload":
+      return ((spec as WorkloadSpec).services ?? []).map(({ name }) => ({ kind: "Service", name }));
+    case "ServiceEntry": {
+      const isPicking = (spec as ServiceEntrySpec).workloadSelector !== undefined;
+      return isPicking ? [{ kind: "ServiceEntry", name: metadata.name }] : [];
+    }
+    case "KubernetesGateway":
+      return [
+        { kind: "Gateway", name: metadata.name },
+        { kind: "GatewayClass", name: readKubernetesGateway(document).gatewayClassName },
+      ];
+    default:
+      return [];
+  }
+}
+
+/** Where it stands; empty: the document selects nothing by labels. */
+function selectorOf({ kind, spec }: ResourceDocument): readonly [path: string, wanted: Labels] {
+  const { selector, workloadSelector } = spec as {
+    readonly selector?: { readonly matchLabels?: Labels };
+    readonly workloadSelector?: { readonly labels?: Labels };
+  };
+  if (kind === "Gateway") return ["spec.selector", (selector as Labels | undefined) ?? {}];
+  return kind === "ServiceEntry"
+    ? ["spec.workloadSelector.labels", workloadSelector?.labels ?? {}]
+    : ["spec.selector.matchLabels", selector?.matchLabels ?? {}];
+}
+
+/** A WorkloadEntry has them in its spec, too. */
+const labelsOf = ({ metadata, spec }: ResourceDocument): Labels => ({
+  ...metadata.labels,
+  ...(spec as { readonly labels?: Labels }).labels,
+});
+
+function advice(wanted: Labels, labels: readonly Labels[]): string {
+  const known = [...new Set(labels.flatMap(pairsOf))].sort();
+  if (known.length === 0)
+    return "no Workload there has labels; write them in its `metadata.labels`";
+  const unknown = pairsOf(wanted).filter((pair) => !known.includes(pair));
+  const meant = unknown.flatMap((pair) => suggest(pair, known) ?? []);
+  if (meant.length > 0) return `did you mean \`${meant.join(", ")}\`?`;
+  const more = known.length > LABELS_SHOWN_MAX ? " and others" : "";
+  return `labels there are ${known.slice(0, LABELS_SHOWN_MAX).join(", ")}${more}`;
+}
+
+const pairsOf = (labels: Labels): string[] =>
+  Object.entries(labels).map(([name, value]) => `${name}: ${value}`);

@@ -1,0 +1,519 @@
+import { beforeEach, expect, test } from "bun:test";
+import { readFileSync } from "node:fs";
+import { parseAllDocuments } from "yaml";
+import type { UnitBody } from "../../agent/api/session/session.ts";
+import { SILENT_LOG } from "../../agent/base/log.ts";
+import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
+import { EmbeddedCatalog } from "../catalog/embedded.ts";
+import { Hub } from "../push/hub.ts";
+import { SqliteStore } from "../store/sqlite.ts";
+import { StoreUnavailable } from "../store/store.ts";
+import { Mesh } from "./mesh.ts";
+
+let clock: VirtualClock;
+let store: SqliteStore;
+let hub: Hub;
+let mesh: Mesh;
+
+beforeEach(async () => {
+  clock = new VirtualClock();
+  store = new SqliteStore({ path: ":memory:", epoch: 5 });
+  const signer = { sign: () => Promise.reject(new Error("nobody is connected")) };
+  hub = new Hub({ signer, clock, timers: clock, log: SILENT_LOG });
+  const settings = {
+    trustDomain: "mesh.test",
+    rootNamespace: "istio-system",
+    outboundPolicy: "allow_any" as const,
+  };
+  const catalog = new EmbeddedCatalog();
+  mesh = new Mesh({ settings }, { store, catalog, hub, clock, log: SILENT_LOG });
+  await mesh.open();
+});
+
+const example = (name: string): unknown[] =>
+  parseAllDocuments(readFileSync(`docs/examples/${name}.yaml`, "utf8")).map((d) => d.toJS());
+const apply = (documents: readonly unknown[], isDryRun = false) =>
+  mesh.apply({ documents, who: "ann", isDryRun });
+
+/** Without an address its sessions tell where it is. */
+async function join(host: string, serviceAccounts: readonly string[], address = "10.0.0.1") {
+  const secretSha256 = `hash of ${host}`;
+  const expiresAtMs = clock.wallMs() + 1000;
+  const made = {
+    createdBy: "ann",
+    createdAtMs: 0,
+    expiresAtMs,
+    addresses: address === "" ? [] : [address],
+  };
+  await store.addToken({ secretSha256, host, serviceAccounts, ...made });
+  const use = { secretSha256, host, atMs: clock.wallMs(), observedAddress: undefined };
+  expect((await mesh.join(use))[0]?.ok).toBe(true);
+}
+
+const unitsOf = (host: string): UnitBody[] =>
+  (hub.latest?.unitsFor(host) ?? []).map(({ body }) => JSON.parse(body) as UnitBody);
+const namesFor = (host: string): string[] =>
+  unitsOf(host).flatMap((unit) =>
+    unit.is === "resource" ? `${unit.resource.kind} ${unit.resource.metadata.name}` : [],
+  );
+
+const workload = (name: string, hosts: readonly string[], namespace = "default") => ({
+  apiVersion: "ironmesh.dev/v1",
+  kind: "Workload",
+  metadata: { name, namespace },
+  spec: {
+    hosts,
+    serviceAccount: name,
+    process: { user: name },
+    services: [{ name, ports: [{ port: 80, protocol: "HTTP" }] }],
+  },
+});
+const allowNobody = (name: string, namespace: string) => ({
+  apiVersion: "security.istio.io/v1",
+  kind: "AuthorizationPolicy",
+  metadata: { name, namespace },
+  spec: {},
+});
+
+test("every example of the documentation is accepted after the workloads it is about", async () => {
+  expect(await apply(example("workloads"))).toMatchObject({ ok: true });
+  for (const name of ["canary", "header-to-v3", "authorize-reviews", "strict-mtls", "faults"]) {
+    expect(await apply(example(name))).toMatchObject({ ok: true });
+  }
+  // None of its hosts has joined.
+  const warnings = [{ path: "spec.to", reason: "has no endpoint yet, so it gets no request" }];
+  expect(await apply(example("rollout"))).toMatchObject({ ok: true, value: { warnings } });
+});
+
+test("what the compiler refuses is not stored, and the answer names the resource and the field", async () => {
+  const before = await store.position();
+  const other = workload("other", ["vm-1"]);
+  const sameUser = { ...other, spec: { ...other.spec, process: { user: "reviews" } } };
+  const refused = await apply([workload("reviews", ["vm-1"]), sameUser]);
+  expect(refused.ok).toBe(false);
+  if (!refused.ok) {
+    expect(refused.error.code).toBe("invalid_resource");
+    const [problem] = refused.error.problems;
+    expect([problem?.document, problem?.path]).toEqual([
+      "Workload default/reviews",
+      "spec.process",
+    ]);
+    expect(problem?.reason).toContain("on host vm-1");
+  }
+  expect(await store.position()).toEqual(before);
+  expect((await store.state()).resources).toEqual([]);
+});
+
+test("what is probably not meant is accepted with a warning", async () => {
+  const applied = await apply([
+    workload("reviews", ["vm-1"]),
+    {
+      apiVersion: "networking.istio.io/v1",
+      kind: "VirtualService",
+      metadata: { name: "reviews", namespace: "default" },
+      spec: {
+        hosts: ["reviews"],
+        http: [{ route: [{ destination: { host: "reviews", subset: "nowhere" } }] }],
+      },
+    },
+  ]);
+  const warnings = applied.ok ? applied.value.warnings : [];
+  expect(warnings.map(({ path }) => path)).toContain("spec.hosts[0]");
+  expect(warnings.some(({ path }) => path.startsWith("spec.http[0]"))).toBe(true);
+});
+
+test("a policy for a service that no Workload backs is accepted with a warning", async () => {
+  const reasons = async (name: string, namespace = "default", kind = "Service") => {
+    const group = kind === "Service" ? "" : "networking.istio.io";
+    const spec = { targetRefs: [{ kind, group, name }] };
+    const applied = await apply([
+      workload("reviews", ["vm-1"]),
+      { ...allowNobody("p", namespace), spec },
+    ]);
+    const warnings = applied.ok ? applied.value.warnings : [];
+    return warnings.filter(({ path }) => path.includes("targetRefs")).map(({ reason }) => reason);
+  };
+  expect(await reasons("reviews")).toEqual([]);
+  expect(await reasons("reviws")).toEqual([
+    "is no Service of a Workload in namespace default, so the policy holds for nobody there: did you mean `reviews`?",
+  ]);
+  expect((await reasons("reviews", "shop"))[0]).toContain("in namespace shop");
+  expect((await reasons("reviews", "default", "ServiceEntry"))[0]).toContain("workloadSelector");
+});
+
+test("a policy for a Gateway that is not there, or for a class outside the root namespace, is accepted with a warning", async () => {
+  const group = "gateway.networking.k8s.io";
+  const listener = { name: "http", port: 80, protocol: "HTTP" };
+  const public_ = {
+    apiVersion: `${group}/v1`,
+    kind: "Gateway",
+    metadata: { name: "public" },
+    spec: { gatewayClassName: "istio", listeners: [listener] },
+  };
+  const reasons = async (kind: string, name: string, namespace: string) => {
+    const spec = { targetRefs: [{ kind, group, name }] };
+    const applied = await apply([public_, { ...allowNobody("p", namespace), spec }]);
+    const warnings = applied.ok ? applied.value.warnings : [];
+    return warnings.filter(({ path }) => path.includes("targetRefs")).map(({ reason }) => reason);
+  };
+  expect(await reasons("Gateway", "public", "default")).toEqual([]);
+  expect((await reasons("Gateway", "publik", "default"))[0]).toEndWith("did you mean `public`?");
+  expect((await reasons("Gateway", "public", "shop"))[0]).toContain("in namespace shop");
+  expect(await reasons("GatewayClass", "istio", "istio-system")).toEqual([]);
+  expect((await reasons("GatewayClass", "isti", "istio-system"))[0]).toContain("no GatewayClass");
+  expect((await reasons("GatewayClass", "istio", "default"))[0]).toContain(
+    "namespace istio-system",
+  );
+});
+
+test("a Gateway that no host serves, and rules for one that is not there, are accepted with a warning", async () => {
+  const apiVersion = "networking.istio.io/v1";
+  const port = { number: 80, name: "http", protocol: "HTTP" };
+  const gateway = (istio: string) => ({
+    apiVersion,
+    kind: "Gateway",
+    metadata: { name: "public" },
+    spec: { selector: { istio }, servers: [{ port, hosts: ["*"] }] },
+  });
+  const rules = (name: string) => ({
+    apiVersion,
+    kind: "VirtualService",
+    metadata: { name: "all" },
+    spec: { hosts: ["*"], gateways: [name], http: [{ directResponse: { status: 204 } }] },
+  });
+  const edge = workload("edge", ["vm-1"]);
+  const labels = { istio: "ingressgateway" };
+  const served = {
+    ...edge,
+    metadata: { ...edge.metadata, namespace: "infra", labels },
+    spec: { hosts: ["vm-1"], serviceAccount: "edge", process: { agent: true } },
+  };
+  const reasons = async (...documents: readonly object[]) => {
+    const applied = await apply(documents);
+    const warnings = applied.ok ? applied.value.warnings : [];
+    return warnings.flatMap(({ path, reason }) =>
+      /selector|gateways/.test(path) ? `${path} ${reason}` : [],
+    );
+  };
+  expect(await reasons(served, gateway("ingressgateway"), rules("public"))).toEqual([]);
+  expect(await reasons(gateway("egressgateway"))).toEqual([
+    "spec.selector matches no Workload with `process: {agent: true}`, so this Gateway is served by no host: did you mean `istio: ingressgateway`?",
+  ]);
+  expect(await reasons(rules("publik"))).toEqual([
+    "spec.gateways[0] is default/publik, and there is no such Gateway: did you mean `default/public`?",
+  ]);
+  expect(await reasons(rules("public.default.svc.cluster.local"))).toEqual([]);
+});
+
+test("rules for a host that their Gateway does not have are accepted with a warning", async () => {
+  const apiVersion = "networking.istio.io/v1";
+  const port = { number: 80, name: "http", protocol: "HTTP" };
+  const reasons = async (offered: readonly string[], hosts: readonly string[], more = {}) => {
+    const gateway = { servers: [{ port, hosts: offered }] };
+    const rules = { hosts, gateways: ["public"], http: [{ directResponse: { status: 204 } }] };
+    const applied = await apply([
+      { apiVersion, kind: "Gateway", metadata: { name: "public" }, spec: gateway },
+      {
+        apiVersion,
+        kind: "VirtualService",
+        metadata: { name: "shop" },
+        spec: { ...rules, ...more },
+      },
+    ]);
+    const warnings = applied.ok ? applied.value.warnings : [];
+    return warnings.flatMap(({ path, reason }) =>
+      reason.includes("clients cannot ask") ? `${path} ${reason}` : [],
+    );
+  };
+  const told = (i: number, host: string, why: string) =>
+    `spec.hosts[${i}] is ${host}, which clients cannot ask default/public for: ${why}`;
+  expect(await reasons(["*.example.com"], ["a.example.com", "*", "b.example.org"])).toEqual([
+    told(2, "b.example.org", "the hosts there are *.example.com"),
+  ]);
+  expect(await reasons(["other/*"], ["a.example.com"])).toEqual([
+    told(0, "a.example.com", "no server there is for namespace default"),
+  ]);
+  expect(await reasons(["./shop.example.com"], ["*.example.com"])).toEqual([]);
+  const within = { gateways: ["public", "mesh"] };
+  expect(await reasons(["shop.example.com"], ["shop"], within)).toEqual([]);
+});
+
+test("rules of a kind that their Gateway's servers do not follow are accepted with a warning", async () => {
+  const apiVersion = "networking.istio.io/v1";
+  const route = [{ destination: { host: "a.example.com" } }];
+  const rules = {
+    http: [{ route }],
+    tls: [{ match: [{ sniHosts: ["a.example.com"] }], route }],
+    tcp: [{ route }],
+  };
+  const followed = async (protocol: string, mode?: string): Promise<string[]> => {
+    const port = { number: 8443, name: "a", protocol };
+    const certificate = mode === "SIMPLE" ? { credentialName: "a" } : {};
+    const server = { port, hosts: ["*"], ...(mode && { tls: { mode, ...certificate } }) };
+    const spec = { hosts: ["a.example.com"], gateways: ["public"], ...rules };
+    const applied = await apply([
+      { apiVersion, kind: "Gateway", metadata: { name: "public" }, spec: { servers: [server] } },
+      { apiVersion, kind: "VirtualService", metadata: { name: "shop" }, spec },
+    ]);
+    const warnings = applied.ok ? applied.value.warnings : [];
+    const idle = warnings.filter(({ reason }) => reason.startsWith("leads no client"));
+    return Object.keys(rules).filter((kind) => !idle.some(({ path }) => path === `spec.${kind}`));
+  };
+  expect(await followed("HTTP")).toEqual(["http"]);
+  expect(await followed("HTTPS", "SIMPLE")).toEqual(["http"]);
+  expect(await followed("HTTPS", "PASSTHROUGH")).toEqual(["tls"]);
+  expect(await followed("TLS", "SIMPLE")).toEqual(["tcp"]);
+  expect(await followed("TCP")).toEqual(["tcp"]);
+});
+
+test("a Gateway of the Gateway API that no host serves, and an HTTPRoute for none, are told when they are applied", async () => {
+  const apiVersion = "gateway.networking.k8s.io/v1";
+  const metadata = { name: "public" };
+  const listeners = [{ name: "http", port: 80, protocol: "HTTP" }];
+  const gateway = (app: string) => ({
+    ...{ apiVersion, kind: "Gateway", metadata },
+    spec: { gatewayClassName: "istio", listeners, infrastructure: { labels: { app } } },
+  });
+  const route = (name: string) => ({
+    ...{ apiVersion, kind: "HTTPRoute", metadata },
+    spec: { parentRefs: [{ name }] },
+  });
+  const process = { agent: true };
+  const edge = {
+    ...workload("edge", ["vm-1"]),
+    metadata: { name: "edge", labels: { app: "edge" } },
+    spec: { hosts: ["vm-1"], serviceAccount: "edge", process },
+  };
+  const reasons = async (...documents: readonly object[]) => {
+    const applied = await apply(documents);
+    const warnings = applied.ok ? applied.value.warnings : [];
+    return warnings.flatMap(({ document = "", path, reason }) =>
+      document.startsWith("Workload") ? [] : `${path} ${reason}`,
+    );
+  };
+  expect(await reasons(gateway("edge"))).toEqual([
+    "spec.listeners is served by no host: no Workload has `process: {agent: true}`",
+  ]);
+  expect(await reasons(edge, gateway("edge"), route("public"))).toEqual([]);
+  expect(await reasons(gateway("other"))).toEqual([
+    "spec.listeners is served by no host: the labels of the Workloads with `process: {agent: true}` say so",
+  ]);
+  const addresses = [{ type: "Hostname", value: "front" }];
+  const addressed = {
+    ...gateway("edge"),
+    spec: { gatewayClassName: "istio", listeners, addresses },
+  };
+  expect(await reasons(addressed)).toEqual([
+    "spec.addresses is served by no host: no Workload with `process: {agent: true}` has such a service: list it in its `services`",
+  ]);
+  const services = [{ name: "front", ports: [{ port: 80, protocol: "HTTP" }] }];
+  expect(await reasons({ ...edge, spec: { ...edge.spec, services } }, addressed)).toEqual([]);
+  expect(await reasons(route("publik"))).toEqual([
+    "spec.parentRefs[0].name means Gateway default/publik of gateway.networking.k8s.io: there is none",
+  ]);
+});
+
+test("a selector that matches no Workload is accepted with a warning that names the nearest labels", async () => {
+  const labelled = workload("reviews", ["vm-1"]);
+  const selecting = (app: string, namespace = "default") => ({
+    ...allowNobody("p", namespace),
+    spec: { selector: { matchLabels: { app } } },
+  });
+  const reasons = async (...documents: readonly object[]) => {
+    const applied = await apply(documents);
+    const warnings = applied.ok ? applied.value.warnings : [];
+    return warnings.filter(({ path }) => /selector/i.test(path)).map(({ reason }) => reason);
+  };
+  const metadata = { ...labelled.metadata, labels: { app: "reviews" } };
+  expect(await reasons({ ...labelled, metadata }, selecting("reviews"))).toEqual([]);
+  expect(await reasons(selecting("reviews", "istio-system"))).toEqual([]);
+  expect(await reasons(selecting("reviws"))).toEqual([
+    "matches no Workload of namespace default, so this AuthorizationPolicy holds for nobody: did you mean `app: reviews`?",
+  ]);
+  expect((await reasons(selecting("reviews", "shop")))[0]).toContain("of namespace shop");
+  const entry = (app: string) => ({
+    apiVersion: "networking.istio.io/v1",
+    kind: "ServiceEntry",
+    metadata: { name: "db", namespace: "default" },
+    spec: {
+      ...{ hosts: ["db.example"], resolution: "STATIC", ports: [{ number: 80, name: "http" }] },
+      workloadSelector: { labels: { app } },
+    },
+  });
+  expect(await reasons(entry("reviews"))).toEqual([]);
+  expect((await reasons(entry("reviws")))[0]).toContain("finds no endpoint: did you mean");
+});
+
+test("a host is sent its own workloads and the policies of their namespaces, and every service", async () => {
+  await join("a", ["default/web"]);
+  await join("b", ["shop/cart"], "10.0.0.2");
+  const applied = await apply([
+    workload("web", ["a"]),
+    workload("cart", ["b"], "shop"),
+    allowNobody("default-policy", "default"),
+    allowNobody("shop-policy", "shop"),
+    allowNobody("mesh-policy", "istio-system"),
+  ]);
+  expect(applied.ok).toBe(true);
+  expect(namesFor("a").sort()).toEqual([
+    "AuthorizationPolicy default-policy",
+    "AuthorizationPolicy mesh-policy",
+    "Workload web",
+  ]);
+  expect(namesFor("b").sort()).toEqual([
+    "AuthorizationPolicy mesh-policy",
+    "AuthorizationPolicy shop-policy",
+    "Workload cart",
+  ]);
+  expect(unitsOf("a").filter((unit) => unit.is === "endpoints")).toHaveLength(2);
+});
+
+test("a version has the same units after a restart", async () => {
+  await join("a", ["default/web"]);
+  await apply([workload("web", ["a"]), workload("api", ["a"]), workload("db", ["b"])]);
+  const before = hub.latest?.unitsFor("a").map(({ hash }) => hash);
+  const again = new Mesh(
+    { settings: mesh.settings },
+    { store, catalog: new EmbeddedCatalog(), hub, clock, log: SILENT_LOG },
+  );
+  await again.open();
+  expect(hub.latest?.unitsFor("a").map(({ hash }) => hash)).toEqual(before ?? []);
+});
+
+test("applies at the same time are all kept, each its own version", async () => {
+  const applied = await Promise.all(
+    Array.from({ length: 20 }, (_, i) => apply([workload(`w${i}`, ["a"])])),
+  );
+  expect(applied.map((a) => (a.ok ? a.value.version : 0))).toEqual(
+    Array.from({ length: 20 }, (_, i) => i + 1),
+  );
+  expect((await store.state()).resources).toHaveLength(20);
+});
+
+test("another server's change between reading and writing is computed upon, not lost", async () => {
+  const commit = store.commit.bind(store);
+  let isFirst = true;
+  store.commit = async (change) => {
+    if (isFirst) {
+      isFirst = false;
+      const other = { ...change, put: [], what: ["other"], putAllocations: [] };
+      await commit(other);
+    }
+    return commit(change);
+  };
+  const applied = await apply([workload("web", ["a"])]);
+  expect(applied).toMatchObject({ ok: true, value: { version: 2 } });
+});
+
+test("a host that moved is reached at its new address, unless its token stated one", async () => {
+  await join("pinned", ["default/web"], "10.0.0.9");
+  await apply([workload("web", ["pinned"])]);
+  const before = await store.position();
+  await mesh.moveHost("pinned", "10.0.0.10");
+  expect(await store.position()).toEqual(before);
+  expect((await store.host("pinned"))?.addresses).toEqual(["10.0.0.9"]);
+});
+
+test("an address whose store answer was lost is pushed once it is asked for again, and makes one version", async () => {
+  await join("mobile", ["default/web"], "");
+  await apply([workload("web", ["mobile"])]);
+  const before = await store.position();
+  const commit = store.commit.bind(store);
+  store.commit = async (change) => {
+    await commit(change);
+    throw new StoreUnavailable("Consul did not answer", "look again");
+  };
+  await expect(mesh.moveHost("mobile", "10.0.0.7")).rejects.toThrow("did not answer");
+  expect(hub.recordOf("mobile")?.addresses).not.toEqual(["10.0.0.7"]);
+  store.commit = commit;
+  await mesh.moveHost("mobile", "10.0.0.7");
+  expect(hub.recordOf("mobile")?.addresses).toEqual(["10.0.0.7"]);
+  expect((await store.position()).version).toBe(before.version + 1);
+});
+
+test("the audit tells who changed what", async () => {
+  await apply([workload("web", ["a"])]);
+  const key = { apiVersion: "ironmesh.dev/v1", kind: "Workload", namespace: "default" };
+  await mesh.remove({ ...key, name: "web" }, "bob");
+  expect((await store.audit(2)).map(({ who, what }) => `${who}: ${what}`)).toEqual([
+    "bob: delete Workload default/web",
+    "ann: apply Workload default/web",
+  ]);
+});
+
+test("a host that is removed takes its endpoints and its grant with it, and its name is free", async () => {
+  await join("vm-1", ["default/reviews"], "10.0.0.1");
+  await join("vm-2", ["default/reviews"], "10.0.0.2");
+  await apply([workload("reviews", ["vm-1", "vm-2"])]);
+  const endpoints = () =>
+    unitsOf("vm-2").flatMap((unit) =>
+      unit.is === "endpoints" ? unit.endpoints.map(({ host }) => host) : [],
+    );
+  expect(endpoints().sort()).toEqual(["vm-1", "vm-2"]);
+  hub.noteCertificate("vm-1", 99);
+  expect((await mesh.removeHost("vm-1", "ann")).ok).toBe(true);
+  expect(endpoints()).toEqual(["vm-2"]);
+  expect(hub.certificateExpiryOf("vm-1")).toBeUndefined();
+  expect(await store.audit(1)).toMatchObject([{ who: "ann", what: "remove host vm-1" }]);
+  expect(await mesh.removeHost("vm-1", "ann")).toMatchObject({
+    ok: false,
+    error: { code: "not_found" },
+  });
+  await store.addToken({
+    ...{ secretSha256: "again", host: "vm-1", serviceAccounts: [], addresses: ["10.0.0.9"] },
+    ...{ createdBy: "ann", createdAtMs: 0, expiresAtMs: clock.wallMs() + 1_000 },
+  });
+  const use = {
+    secretSha256: "again",
+    host: "vm-1",
+    atMs: clock.wallMs(),
+    observedAddress: undefined,
+  };
+  expect((await mesh.join(use))[0]?.ok).toBe(true);
+  expect(endpoints()).toEqual(["vm-2"]); // it was granted nothing this time
+});
+
+test("an older VirtualService keeps its host, whatever a newer one is called and whatever files say", async () => {
+  await apply([workload("reviews", ["vm-1"])]);
+  const rule = (name: string, timeout: string) => ({
+    apiVersion: "networking.istio.io/v1",
+    kind: "VirtualService",
+    metadata: { name, namespace: "default", creationTimestamp: "1999-12-31T00:00:00Z" },
+    spec: {
+      hosts: ["reviews"],
+      http: [{ route: [{ destination: { host: "reviews" } }], timeout }],
+    },
+  });
+  const takenBy = async (name: string, timeout = "1s"): Promise<string[]> => {
+    clock.pass(1);
+    const applied = await apply([rule(name, timeout)]);
+    const reasons = applied.ok ? applied.value.warnings.map(({ reason }) => reason) : [];
+    return reasons.flatMap(
+      (reason) => /http rules of VirtualService (\S+),/.exec(reason)?.[1] ?? [],
+    );
+  };
+  expect(await takenBy("z-old")).toEqual([]);
+  expect(await takenBy("a-new")).toEqual(["default/z-old"]);
+  expect(await takenBy("a-new", "2s")).toEqual(["default/z-old"]);
+  const again = await apply([rule("a-new", "2s")]);
+  expect(again.ok && again.value.results.map(({ change }) => change)).toEqual(["unchanged"]);
+  const { apiVersion, kind } = rule("z-old", "1s");
+  const key = { apiVersion, kind, namespace: "default", name: "z-old" };
+  expect((await mesh.remove(key, "ann")).ok).toBe(true);
+  expect(await takenBy("z-old")).toEqual(["default/a-new"]);
+});
+
+test("a WorkloadGroup without members is accepted with a word on how hosts join it", async () => {
+  const group = {
+    apiVersion: "networking.istio.io/v1",
+    kind: "WorkloadGroup",
+    metadata: { name: "vms" },
+    spec: { template: { serviceAccount: "vm" } },
+  };
+  const reasons = async () => (await mesh.validate([group])).map(({ reason }) => reason);
+  expect(await reasons()).toEqual([expect.stringContaining("meshctl grant add HOST default/vm")]);
+  await join("vm-1", ["default/vm"]);
+  expect(await reasons()).toEqual([]);
+  expect((await apply([group])).ok).toBe(true);
+  expect(namesFor("vm-1")).toEqual(["Workload vms"]);
+});

@@ -1,0 +1,562 @@
+// The mesh as the server knows it, and the only way to change it: read, compute, check, commit, publish. One change at a time
+// here, and compare-and-set in the store against other servers; so what agents get is what the store acknowledged.
+
+import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
+import type { AppliedResource, ApplyResponse } from "../../agent/api/operator/operator-api.ts";
+import { checkResource } from "../../agent/api/parse-resource.ts";
+import { canonicalJson, readRollout, refOf, titleOf } from "../../agent/api/resource.ts";
+import { UNITS_MAX } from "../../agent/api/session/deltas.ts";
+import type { MeshSettings, ResourceDocument } from "../../agent/api/session/session.ts";
+import { withoutProviderHeaders } from "../../agent/api/telemetry/provider-headers.ts";
+import type { Clock, Timers } from "../../agent/base/clock.ts";
+import type { Log } from "../../agent/base/log.ts";
+import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
+import type { Catalog } from "../catalog/catalog.ts";
+import { laterUndo, undoForEdit } from "../model/adoption-steps.ts";
+import { editLines } from "../model/edit-lines.ts";
+import { type EditCheck, editsOf, refusedEdits, storedAs } from "../model/edits.ts";
+import { isRollout, type Steer, withStatuses } from "../model/rollout-steps.ts";
+import { asSentToAgents, selectionProblems } from "../model/selected-hosts.ts";
+import type { Hub } from "../push/hub.ts";
+import { withRows } from "../store/sorted-rows.ts";
+import type {
+  Access,
+  AccessChange,
+  DiscoveredChange,
+  HostRecord,
+  JoinVerdict,
+  MeshState,
+  ResourceKey,
+  Store,
+  StoredResource,
+  TokenRecord,
+  TokenUse,
+} from "../store/store.ts";
+import { keyOf, keyText } from "../store/store.ts";
+import { removedForAbsence } from "./absent-removals.ts";
+import { Candidates, withAllWorkloads } from "./candidates.ts";
+import type { Candidate } from "./check-compiles.ts";
+import { withCreationTimes } from "./creation-times.ts";
+import { afterDiscovered, linesOfDiscovered } from "./discovered-change.ts";
+import { ChangeTrials } from "./dry-compile.ts";
+import { type ComputeHosts, moved, removed } from "./host-changes.ts";
+import { HostReports } from "./host-reports.ts";
+import { doubtsAbout } from "./lint.ts";
+import { type KeptChange, type Sealing, sealEdits, standingOf } from "./undo-log.ts";
+import { objectionsTo } from "./version-skew.ts";
+
+export const DOCUMENTS_PER_APPLY_MAX = 20_000;
+const CONFLICT_RETRIES_MAX = 32;
+/** With other servers, a commit is followed by a pause of this many times its duration. A server that lost the race needs that time
+ *  to read and compute again; without it, the winner's next commit would always come first. */
+const YIELD_PER_WORK = 2;
+const YIELD_MAX_MS = 1_000;
+
+export interface Refusal {
+  readonly code:
+    | "invalid_resource"
+    | "agents_cannot_run"
+    | "not_found"
+    | "conflict"
+    | "forbidden"
+    | "changed_since";
+  readonly problems: readonly Problem[];
+}
+
+export interface ApplyRequest {
+  readonly documents: readonly unknown[];
+  readonly who: string;
+  readonly isDryRun: boolean;
+  /** Store it although connected agents cannot enforce all of it: those refuse more than it says. */
+  readonly isForced?: boolean;
+  /** Absent: the operator may change everything. A dry run reports the check's problems as warnings. */
+  readonly check?: EditCheck | undefined;
+  readonly isByWriter?: boolean;
+  /** For operators who may not read the headers of providers. The answer then does not depend on the values in `documents`, so it
+   *  confirms no guess. It needs a dry run, or a `check` that refuses the MeshConfig. */
+  readonly ignoresProviderHeaders?: boolean;
+  /** The change that this one undoes. `documents` are then its earlier resources. */
+  readonly undoes?: KeptChange | undefined;
+}
+
+interface Change extends Partial<DiscoveredChange> {
+  readonly put: readonly ResourceDocument[];
+  readonly remove: readonly ResourceKey[];
+  readonly putHosts: readonly HostRecord[];
+  readonly removeHosts?: readonly string[];
+  readonly what: readonly string[];
+  /** It makes a version and no line of the audit. */
+  readonly isUnaudited?: boolean;
+}
+
+export interface MeshDeps {
+  readonly store: Store;
+  readonly catalog: Catalog;
+  readonly hub: Hub;
+  readonly clock: Clock;
+  /** Absent: hosts' reports are committed without pauses. */
+  readonly timers?: Timers;
+  /** Absent: changes cannot be undone. */
+  readonly vault?: Sealing;
+  readonly log: Log;
+}
+
+export class Mesh {
+  readonly settings: MeshSettings;
+  readonly #deps: MeshDeps;
+  readonly #candidates: Candidates;
+  readonly #trials = new ChangeTrials();
+  readonly #reports: HostReports<Result<ApplyResponse, Refusal>>;
+  #turn: Promise<unknown> = Promise.resolve();
+  #yieldUntilMs = Number.NEGATIVE_INFINITY;
+
+  constructor(config: { readonly settings: MeshSettings }, deps: MeshDeps) {
+    this.settings = config.settings;
+    this.#deps = deps;
+    this.#candidates = new Candidates(config.settings, { ...deps, forms: deps.hub.forms });
+    this.#reports = new HostReports({
+      ...deps,
+      inTurn: (task) => this.#oneAtATime(task),
+      commit: (who, compute) => this.#changeHosts(who, compute),
+    });
+  }
+
+  /** Publishes what the store holds; to be called before agents are let in. What other servers write to it follows. */
+  open(): Promise<void> {
+    this.#deps.store.onForeignWrite(() => {
+      this.#oneAtATime(() => this.#publishStored()).catch((cause: unknown) =>
+        this.#deps.log.error("another server's change is not published", { cause: String(cause) }),
+      );
+    });
+    return this.#oneAtATime(() => this.#publishStored());
+  }
+
+  /** All documents or none. `isDryRun` does everything but store it. */
+  apply(request: ApplyRequest): Promise<Result<ApplyResponse, Refusal>> {
+    const checked = checkDocuments(request.documents);
+    const { problems } = checked;
+    const documents = request.ignoresProviderHeaders
+      ? checked.documents.map(withoutProviderHeaders)
+      : checked.documents;
+    if (problems.some(({ severity }) => severity === "error")) {
+      return Promise.resolve(err({ code: "invalid_resource", problems }));
+    }
+    return this.#oneAtATime(() =>
+      this.#change(request, (state) => {
+        const undo = undoPlan(request.undoes, state);
+        if (!undo.ok) return undo;
+        const { earlier, deleted, lines } = undo.value;
+        const before = storedAs(state.resources, documents.map(keyOf));
+        const nowMs = this.#deps.clock.wallMs();
+        // A restored resource keeps its age, which decides between two rules for one thing.
+        const aged = withCreationTimes(documents, new Map([...earlier, ...before]), nowMs);
+        const dated = withStatuses(aged, before, nowMs);
+        const results: AppliedResource[] = dated.map((document) => ({
+          ref: refOf(document),
+          change: changeOf(before.get(refOf(document)), document),
+        }));
+        for (const one of deleted) results.push({ ref: refOf(one), change: "deleted" });
+        const put = dated.filter((_, i) => results[i]?.change !== "unchanged");
+        const remove = deleted.map(keyOf);
+        const edits = editsOf(state, put, remove);
+        const refused = refusedEdits(request.check, edits, state);
+        // Warnings may quote the earlier resources of an undo, so its dry run needs the role too.
+        if (refused.length > 0 && (!request.isDryRun || request.undoes))
+          return err({ code: "forbidden", problems: refused });
+        const objections = objectionsTo(
+          put.map(asSentToAgents),
+          this.#deps.hub,
+          request.isForced === true,
+        );
+        if (objections.some(({ severity }) => severity === "error"))
+          return err({ code: "agents_cannot_run", problems: objections });
+        const what = [...lines, ...editLines(edits)];
+        const titles = documents.map(titleOf);
+        const change = { put, remove, putHosts: [], what };
+        const warned = refused.map((one): Problem => ({ ...one, severity: "warning" }));
+        const all = [...problems, ...warned, ...objections];
+        return ok({
+          change,
+          results,
+          titles,
+          problems: all,
+          isByWriter: request.isByWriter === true,
+        });
+      }),
+    );
+  }
+
+  /** All that is wrong or doubtful with the documents, were they added to the mesh as it is. */
+  async validate(
+    documents: readonly unknown[],
+    asker: Pick<ApplyRequest, "ignoresProviderHeaders"> = {},
+  ): Promise<readonly Problem[]> {
+    const checked = await this.apply({ ...asker, documents, who: "", isDryRun: true });
+    return checked.ok ? checked.value.warnings : checked.error.problems;
+  }
+
+  remove(
+    key: ResourceKey,
+    who: string,
+    check?: EditCheck,
+  ): Promise<Result<ApplyResponse, Refusal>> {
+    return this.#oneAtATime(() =>
+      this.#change({ who, isDryRun: false }, (state) => {
+        const stored = state.resources.find((r) => keyText(keyOf(r.document)) === keyText(key));
+        if (stored === undefined) return err({ code: "not_found", problems: [] });
+        const edits = editsOf(state, [], [key]);
+        const refused = refusedEdits(check, edits, state);
+        if (refused.length > 0) return err({ code: "forbidden", problems: refused });
+        const change = { put: [], remove: [key], putHosts: [], what: editLines(edits) };
+        return ok({ change, results: [], titles: [], problems: [] });
+      }),
+    );
+  }
+
+  /** Moves a Rollout on. `compute` sees it as it is stored at that moment; undefined: it stays as it is. */
+  steer(
+    name: string,
+    who: string,
+    compute: Steer,
+    check?: EditCheck,
+  ): Promise<Result<ApplyResponse, Refusal>> {
+    return this.#oneAtATime(() =>
+      this.#change({ who, isDryRun: false }, (state) => {
+        const found = state.resources.find(({ document }) => isRollout(document, name))?.document;
+        if (found?.status === undefined) return err({ code: "not_found", problems: [] });
+        const refused = refusedEdits(
+          check,
+          [{ before: found, after: found, subject: found }],
+          state,
+        );
+        if (refused.length > 0) return err({ code: "forbidden", problems: refused });
+        const status = compute(readRollout(found), found.status);
+        const put = status === undefined ? [] : [{ ...found, status }];
+        const what = status === undefined ? [] : [`${titleOf(found)}: ${status.reason}`];
+        const change = { put, remove: [], putHosts: [], what };
+        return ok({ change, results: [], titles: [], problems: [] });
+      }),
+    );
+  }
+
+  /** Resources and hosts in one transaction. `compute` is called again if another server's write came first. */
+  change(
+    by: { readonly who: string; readonly isDryRun: boolean },
+    compute: (state: MeshState) => Change,
+  ): Promise<Result<ApplyResponse, Refusal>> {
+    return this.#oneAtATime(() =>
+      this.#change(by, (state) =>
+        ok({ change: compute(state), results: [], titles: [], problems: [] }),
+      ),
+    );
+  }
+
+  /** `what`: the audit's line. */
+  addToken(token: TokenRecord, what: string): Promise<void> {
+    return this.#oneAtATime(async () => {
+      await this.#deps.store.addToken(token, what);
+      await this.#publishStored();
+    });
+  }
+
+  /** As Store.useTokens(). */
+  join(...uses: readonly TokenUse[]): Promise<readonly JoinVerdict[]> {
+    return this.#oneAtATime(async () => {
+      const verdicts = await this.#deps.store.useTokens(uses);
+      if (verdicts.some((verdict) => verdict.ok)) await this.#publishStored();
+      return verdicts;
+    });
+  }
+
+  /** Agents see nothing of it but a version, which the audit names. */
+  changeAccess<E extends string>(
+    compute: (access: Access) => Result<AccessChange, E>,
+  ): Promise<Result<AccessChange, E>> {
+    return this.#oneAtATime(async () => {
+      const changed = await this.#deps.store.changeAccess(compute);
+      if (changed.ok) await this.#publishStored();
+      return changed;
+    });
+  }
+
+  /** Resolves when all agents are told. Rejects when the store is away. */
+  changeHosts(who: string, compute: ComputeHosts): Promise<Result<ApplyResponse, Refusal>> {
+    return this.#oneAtATime(() => this.#changeHosts(who, compute));
+  }
+
+  /** A host's report about itself. Several hosts' reports may share one version. Rejects when the store is away. */
+  report(host: string, compute: ComputeHosts): Promise<Result<ApplyResponse, Refusal>> {
+    return this.#reports.add(`host/${host}`, compute);
+  }
+
+  #changeHosts(who: string, compute: ComputeHosts): Promise<Result<ApplyResponse, Refusal>> {
+    return this.#change({ who, isDryRun: false }, ({ hosts }) => {
+      const changed = compute(hosts);
+      if (changed === undefined) return err({ code: "not_found", problems: [] });
+      const change = { put: [], remove: [], ...changed };
+      return ok({ change, results: [], titles: [], problems: [] });
+    });
+  }
+
+  /** It is a member no more: its grant, its endpoints and its session end, and its name is free. Certificates that it holds are good
+   *  at other hosts until they expire. */
+  removeHost(name: string, who: string): Promise<Result<ApplyResponse, Refusal>> {
+    return this.changeHosts(who, removed(name));
+  }
+
+  /** Rejects when the store is away. */
+  moveHost(name: string, address: string): Promise<void> {
+    return this.#oneAtATime(async () => {
+      const isThere = (await this.#deps.store.host(name))?.addresses[0] === address;
+      if (isThere)
+        await this.#publishStored(); // its answer was lost
+      else await this.#changeHosts(`host/${name}`, moved(name, address));
+    });
+  }
+
+  /** Stores a change of one source's part. `compute` sees the state of that moment; undefined: nothing changes. */
+  discover(
+    source: string,
+    compute: (state: MeshState) => DiscoveredChange | undefined,
+  ): Promise<Result<ApplyResponse, Refusal>> {
+    return this.#oneAtATime(() =>
+      this.#change({ who: source, isDryRun: false }, (state) => {
+        const found = compute(state) ?? { putDiscovered: [], removeDiscovered: [] };
+        const what = linesOfDiscovered(found);
+        // Tasks come and go all day, and would push the operators' changes out of the audit.
+        const isUnaudited = source !== REGISTRY_SOURCE;
+        const change = { put: [], remove: [], putHosts: [], ...found, what, isUnaudited };
+        return ok({ change, results: [], titles: [], problems: [] });
+      }),
+    );
+  }
+
+  async #change(
+    by: { readonly who: string; readonly isDryRun: boolean },
+    compute: (state: MeshState) => Result<Computed, Refusal>,
+  ): Promise<Result<ApplyResponse, Refusal>> {
+    const { clock, timers, hub } = this.#deps;
+    const waitMs = this.#yieldUntilMs - clock.nowMs();
+    if (waitMs > 0 && hub.hasPeers && timers !== undefined)
+      await new Promise<void>((resolve) => timers.after(waitMs, resolve));
+    return this.#commitChange(by, compute);
+  }
+
+  async #commitChange(
+    by: { readonly who: string; readonly isDryRun: boolean },
+    compute: (state: MeshState) => Result<Computed, Refusal>,
+  ): Promise<Result<ApplyResponse, Refusal>> {
+    const { clock } = this.#deps;
+    for (let attempt = 0; attempt < CONFLICT_RETRIES_MAX; attempt++) {
+      const startMs = clock.nowMs();
+      const state = await this.#deps.store.state();
+      const computed = compute(state);
+      if (!computed.ok) return computed;
+      const whole = withStepUndone(state, computed.value, by.who);
+      const planned = await this.#plan(state, whole);
+      if (!planned.ok) return planned;
+      const blocked = await this.#blocksUndo(state, whole);
+      if (blocked !== undefined) return err(blocked);
+      const { candidate, warnings, adopt } = planned.value;
+      const { change, results } = whole;
+      const isEmpty = change.what.length === 0;
+      const { epoch, version } = by.isDryRun ? state : candidate.state;
+      const done = ok({ epoch, version, results, warnings });
+      if (isEmpty || by.isDryRun) return done;
+      const atMs = clock.wallMs();
+      const committed = await this.#deps.store.commit({
+        ...storable(change),
+        sealedEdits: this.#sealedEdits(state, change, atMs),
+        expectVersion: state.version,
+        putAllocations: candidate.catalog.reservationsChanged,
+        who: by.who,
+        atMs,
+      });
+      if (!committed.ok) {
+        // Another server was faster. Agents get its change now, and this one is computed again.
+        await this.#publishStored();
+        continue;
+      }
+      const pauseMs = Math.min(YIELD_MAX_MS, (clock.nowMs() - startMs) * YIELD_PER_WORK);
+      this.#yieldUntilMs = clock.nowMs() + pauseMs;
+      adopt();
+      await this.#publish(candidate);
+      return done;
+    }
+    return err({ code: "conflict", problems: [] });
+  }
+
+  #sealedEdits(state: MeshState, { put, remove }: Change, atMs: number): string | undefined {
+    const { vault } = this.#deps;
+    if (vault === undefined || put.length + remove.length === 0) return undefined;
+    return sealEdits(editsOf(state, put, remove), { version: state.version + 1, atMs }, vault);
+  }
+
+  /** A change must also fit the mesh without the pending step. Otherwise the server would refuse that step's undo. */
+  async #blocksUndo(state: MeshState, computed: Computed): Promise<Refusal | undefined> {
+    const { change } = computed;
+    const undo = laterUndo(state, change);
+    if (undo === undefined) return undefined;
+    const putHosts = [...change.putHosts, ...undo.putHosts];
+    const planned = await this.#plan(state, { ...computed, change: { ...change, putHosts } });
+    if (planned.ok) return undefined;
+    const reason =
+      "this change fits the mesh only with the pending step of `meshctl adopt --apply`: repeat it when the step is kept";
+    const { code, problems } = planned.error;
+    return { code, problems: [{ path: "", reason, severity: "error" }, ...problems] };
+  }
+
+  /** What the mesh would be, or why it may not be that. */
+  async #plan(
+    state: MeshState,
+    { change, titles, problems, isByWriter = false }: Computed,
+  ): Promise<Result<{ candidate: Candidate; warnings: Problem[]; adopt(): void }, Refusal>> {
+    const isEmpty = change.what.length === 0;
+    const current = this.#candidates.ofStored(state);
+    const stored = isEmpty ? state : after(state, change);
+    const made = isEmpty ? current : this.#candidates.make(stored);
+    if (!made.ok) return err({ code: "invalid_resource", problems: made.error });
+    const { value: candidate } = made;
+    const verdict = isEmpty
+      ? { problems: [], adopt() {} }
+      : await this.#trials.judge({
+          current: current.ok ? current.value : undefined,
+          candidate,
+          put: change.put,
+          removed: editsOf(state, [], change.remove).map(({ subject }) => subject),
+          isByWriter,
+        });
+    const broken = [...selectionProblems(stored, titles, change.put), ...verdict.problems];
+    const { unitCount } = candidate.publication;
+    if (unitCount > UNITS_MAX && !isEmpty) {
+      const reason = `the mesh would have more than ${UNITS_MAX} resources, services and endpoint lists`;
+      broken.push({ path: "", reason, severity: "error" });
+    }
+    if (broken.some(({ severity }) => severity === "error")) {
+      return err({ code: "invalid_resource", problems: [...problems, ...broken] });
+    }
+    const warnings = [...problems, ...doubtsAbout(titles, candidate), ...broken];
+    return ok({ candidate, warnings, adopt: verdict.adopt });
+  }
+
+  /** Why selected tasks have no identity. */
+  taskWarnings(stored: MeshState): readonly Problem[] {
+    return withAllWorkloads(stored).warnings;
+  }
+
+  async #publishStored(): Promise<void> {
+    const candidate = this.#candidates.ofStored(await this.#deps.store.state());
+    if (candidate.ok) await this.#publish(candidate.value);
+    else {
+      const reasons = candidate.error.map(({ reason }) => reason);
+      this.#deps.log.error("stored resources contradict each other", { reasons });
+    }
+  }
+
+  async #publish(candidate: Candidate): Promise<void> {
+    const { publication } = candidate;
+    this.#candidates.keep(candidate);
+    this.#deps.hub.publish(publication, await removedForAbsence(publication, this.#deps));
+  }
+
+  #oneAtATime<T>(task: () => Promise<T>): Promise<T> {
+    const done = this.#turn.then(task);
+    this.#turn = done.then(
+      () => undefined,
+      () => undefined, // Its caller is told; the next change does not depend on it.
+    );
+    return done;
+  }
+}
+
+interface Computed {
+  readonly change: Change;
+  readonly results: readonly AppliedResource[];
+  /** Whose warnings the asker wants to know. */
+  readonly titles: readonly string[];
+  readonly problems: readonly Problem[];
+  readonly isByWriter?: boolean;
+}
+
+const storable = ({ isUnaudited, ...change }: Change) => ({
+  ...change,
+  what: isUnaudited === true ? [] : change.what,
+  removeHosts: change.removeHosts ?? [],
+  putDiscovered: change.putDiscovered ?? [],
+  removeDiscovered: change.removeDiscovered ?? [],
+});
+
+/** What an undo adds to an apply: the earlier resources by refOf(), those to delete, and a line for the audit. */
+function undoPlan(undone: KeptChange | undefined, state: MeshState) {
+  const { pending = [], conflicts = [] } = undone ? standingOf(undone.edits, state) : {};
+  if (conflicts.length > 0) return err<Refusal>({ code: "changed_since", problems: conflicts });
+  return ok({
+    earlier: pending.flatMap(({ before }) => (before ? [[refOf(before), before] as const] : [])),
+    deleted: pending.flatMap(({ before, subject }) => (before ? [] : [subject])),
+    lines: pending.length === 0 ? [] : [`undo version ${undone?.version}`],
+  });
+}
+
+function changeOf(
+  before: ResourceDocument | undefined,
+  now: ResourceDocument,
+): "created" | "configured" | "unchanged" {
+  if (before === undefined) return "created";
+  return canonicalJson(before) === canonicalJson(now) ? "unchanged" : "configured";
+}
+
+/** Skipped kinds (Kubernetes) are warnings; everything else that is wrong refuses the whole. */
+export function checkDocuments(values: readonly unknown[]): {
+  readonly documents: readonly ResourceDocument[];
+  readonly problems: readonly Problem[];
+} {
+  const problems: Problem[] = [];
+  const documents = new Map<string, ResourceDocument>();
+  if (values.length > DOCUMENTS_PER_APPLY_MAX) {
+    const reason = `${values.length} documents at once; at most ${DOCUMENTS_PER_APPLY_MAX}`;
+    return { documents: [], problems: [{ path: "", reason, severity: "error" }] };
+  }
+  for (const [i, value] of values.entries()) {
+    const checked = checkResource(value, `document ${i + 1}`);
+    problems.push(...checked.problems);
+    if (checked.resource === undefined) continue;
+    const ref = refOf(checked.resource);
+    if (documents.has(ref)) {
+      const document = titleOf(checked.resource);
+      const place = `document ${i + 1}`;
+      const reason = "stands twice in this apply: keep one";
+      problems.push({ document, place, path: "metadata.name", reason, severity: "error" });
+    }
+    documents.set(ref, checked.resource);
+  }
+  return { documents: [...documents.values()], problems };
+}
+
+/** A change that concerns the pending step of `meshctl adopt` also undoes that step. */
+function withStepUndone(state: MeshState, computed: Computed, who: string): Computed {
+  const { change, problems } = computed;
+  const undo = undoForEdit(state, change, who);
+  if (undo === undefined) return computed;
+  const putHosts = [...change.putHosts, ...undo.putHosts];
+  const reason = "this change undoes the pending step of `meshctl adopt --apply`";
+  return {
+    ...computed,
+    change: { ...change, putHosts, what: [...change.what, ...undo.what] },
+    problems: [...problems, { path: "", reason, severity: "warning" }],
+  };
+}
+
+/** The state as it will be once the change is committed. */
+function after(state: MeshState, change: Change): MeshState {
+  const version = state.version + 1;
+  const put = change.put.map((document) => ({ document, revision: version }));
+  const keyOfRow = ({ document }: StoredResource): string => keyText(keyOf(document));
+  // In the store's order, so that a version is the same before and after a restart.
+  return {
+    ...state,
+    version,
+    resources: withRows(state.resources, keyOfRow, put, change.remove.map(keyText)),
+    hosts: withRows(state.hosts, ({ name }) => name, change.putHosts, change.removeHosts),
+    ...afterDiscovered(state, change),
+  };
+}

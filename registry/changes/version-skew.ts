@@ -1,0 +1,47 @@
+// Which connected agents cannot enforce what is to be applied. The operator decides: upgrade them, or store it all the same.
+import { titleOf } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { Problem } from "../../agent/base/result.ts";
+import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/enforced-fields.ts";
+import type { Hub } from "../push/hub.ts";
+
+const HOSTS_SHOWN_MAX = 10;
+const CLOSED = "they refuse more than the resource says until they are upgraded";
+
+/** `isForced`: told as warnings, with what those hosts are sent. */
+export const objectionsTo = (
+  documents: readonly ResourceDocument[],
+  hub: Hub,
+  isForced: boolean,
+): Problem[] =>
+  documents.flatMap((document) => {
+    const kind = `${document.apiVersion}/${document.kind}`;
+    const without = hub.hostsThatCannotRun(kind);
+    const problem = (path: string, reason: string, instead: string): Problem => ({
+      document: titleOf(document),
+      path,
+      reason: isForced ? `${reason}: ${instead}` : reason,
+      severity: isForced ? "warning" : "error",
+    });
+    return [
+      ...(without.length === 0
+        ? []
+        : [
+            problem(
+              "kind",
+              `the agents of ${named(without)} say that they cannot run ${kind}`,
+              ENFORCED_BY_ALL.includes(kind) ? "they are sent it all the same" : CLOSED,
+            ),
+          ]),
+      ...hub
+        .hostsThatCannotEnforce(document)
+        .map(([path, hosts]) =>
+          problem(path, `cannot be enforced by the agents of ${named(hosts)}`, CLOSED),
+        ),
+    ];
+  });
+
+const named = (hosts: readonly string[]): string => {
+  const more = hosts.length - HOSTS_SHOWN_MAX;
+  return `${hosts.slice(0, HOSTS_SHOWN_MAX).join(", ")}${more > 0 ? ` and ${more} more` : ""}`;
+};

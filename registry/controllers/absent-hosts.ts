@@ -1,0 +1,215 @@
+// Removes hosts that have been away for longer than their `removeAfterMs` (record 75).
+//
+//   present --no server has its session, and gossip gets no answer--> away --removeAfterMs--> overdue --> removed
+//                                                                                               \--most hosts are away--> held
+//
+// A missing host and a server that cannot hear it look the same. So absence is counted in memory, on the monotonic clock, and only while
+// this server runs and reaches its store. Kubernetes' node controller and Eureka also stop evicting when most members go missing.
+// A host that announced its shutdown to the gossip pool proves no partition, so an orderly scale-in of any size is never held.
+import type { MemberReport } from "../../agent/api/session/gossip.ts";
+import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
+import type { Log } from "../../agent/base/log.ts";
+import { absenceReason } from "../changes/absent-removals.ts";
+import { type ComputeHosts, removedFor } from "../changes/host-changes.ts";
+import type { HostRecord } from "../store/store.ts";
+
+export const ABSENCE_LOOK_MS = 2_000;
+/** A longer gap between two looks means that this server stalled, and may have lost its sessions. */
+const STALL_MS = 15_000;
+/** After an outage no host is overdue for this long: an agent retries every 10 s, and may try other servers first. */
+export const RECONNECT_GRACE_MS = 60_000;
+/** The audit's name for the author of a removal. No operator can have it. */
+const AUTHOR = "server/absence";
+
+export interface AbsentHostsDeps {
+  readonly clock: Clock;
+  readonly timers: Timers;
+  readonly log: Log;
+  hosts(): readonly HostRecord[];
+  /** Hosts with a session at this server. */
+  connected(): Iterable<string>;
+  /** Hosts with a session at another server. Rejects while Consul is unreachable. */
+  seenByOthers(): Promise<Iterable<string>>;
+  /** The gossip pool as this server sees it. */
+  members(): readonly Pick<MemberReport, "name" | "status" | "isDown">[];
+  /** Rejects while the store is unreachable. */
+  changeHosts(who: string, compute: ComputeHosts): Promise<{ readonly ok: boolean }>;
+}
+
+/** A later host of the same name has another key, so it never inherits an absence. */
+const keyOf = ({ name, joinedAtMs, memberSinceMs }: HostRecord): string =>
+  `${name} ${joinedAtMs} ${memberSinceMs}`;
+
+interface Absence {
+  readonly sinceMs: number;
+  /** Its agent announced its shutdown. */
+  readonly hasLeft: boolean;
+}
+
+export class AbsentHosts {
+  readonly #heldMaxMs: number;
+  readonly #deps: AbsentHostsDeps;
+  /** All times are monotonic. */
+  #absences = new Map<string, Absence>();
+  #lookedAtMs: number;
+  #listeningSinceMs: number;
+  /** The last look at which most hosts were away. */
+  #heldAtMs = Number.NEGATIVE_INFINITY;
+  #isHoldLogged = false;
+  #isFailing = false;
+  #timer: Timer | undefined;
+
+  /** `heldMaxMs`: after so long a host can no longer renew its certificate, so holding its removal protects nothing. */
+  constructor(config: { readonly heldMaxMs: number }, deps: AbsentHostsDeps) {
+    this.#heldMaxMs = config.heldMaxMs;
+    this.#deps = deps;
+    this.#lookedAtMs = deps.clock.nowMs();
+    this.#listeningSinceMs = this.#lookedAtMs;
+  }
+
+  start(): void {
+    const turn: () => unknown = async () => {
+      await this.#look();
+      if (this.#timer !== undefined) this.start();
+    };
+    this.#timer = this.#deps.timers.after(ABSENCE_LOOK_MS, turn);
+  }
+
+  stop(): void {
+    this.#timer?.cancel();
+    this.#timer = undefined;
+  }
+
+  /** Milliseconds up to the last look. Undefined: the host is present, or has no removal time. */
+  awayMs(host: HostRecord): number | undefined {
+    const sinceMs = this.#absences.get(keyOf(host))?.sinceMs;
+    return sinceMs === undefined ? undefined : this.#lookedAtMs - sinceMs;
+  }
+
+  /** Overdue hosts that stay because most hosts are away. */
+  get held(): readonly HostRecord[] {
+    return this.#deps.hosts().filter((host) => this.#isOverdue(host) && this.#isHeld(host));
+  }
+
+  /** Removes all overdue hosts, held or not. Returns their names. Rejects while the store is unreachable. */
+  prune(who: string): Promise<readonly string[]> {
+    return this.#remove(who, (host) => this.#isOverdue(host));
+  }
+
+  /** Removes one overdue host that is in the way of a join, held or not: the one that has been away longest. False: there is none. */
+  async makeRoom(isInTheWay: (host: HostRecord) => boolean): Promise<boolean> {
+    let chosen: string | undefined;
+    // Chosen inside the change, so that hosts which join at the same time each get another seat.
+    const choose: ComputeHosts = (hosts) => {
+      const connected = new Set(this.#deps.connected());
+      const [oldest] = hosts
+        .filter((host) => isInTheWay(host) && this.#isOverdue(host) && !connected.has(host.name))
+        .sort((a, b) => (this.awayMs(b) ?? 0) - (this.awayMs(a) ?? 0));
+      chosen = oldest?.name;
+      const reasonOf = (host: HostRecord) =>
+        host === oldest ? `${this.#reason(host)}, and a new host needs its place` : undefined;
+      return removedFor(reasonOf)(hosts);
+    };
+    if (!this.#deps.hosts().some((host) => isInTheWay(host) && this.#isOverdue(host))) return false;
+    return (await this.#deps.changeHosts(AUTHOR, choose)).ok && chosen !== undefined;
+  }
+
+  /** Never rejects. */
+  async #look(): Promise<void> {
+    try {
+      await this.#count();
+      const isDue = (host: HostRecord): boolean => this.#isOverdue(host) && !this.#isHeld(host);
+      if (this.#deps.hosts().some(isDue)) await this.#remove(AUTHOR, isDue);
+      this.#logHold();
+      this.#isFailing = false;
+    } catch (cause) {
+      this.#startOver();
+      if (!this.#isFailing)
+        this.#deps.log.warn("cannot reach the store; absent hosts are not removed meanwhile", {
+          cause: String(cause),
+        });
+      this.#isFailing = true;
+    }
+  }
+
+  async #count(): Promise<void> {
+    const { clock } = this.#deps;
+    const isWatched = ({ removeAfterMs }: HostRecord): boolean => removeAfterMs !== undefined;
+    const present = this.#deps.hosts().some(isWatched) ? await this.#present() : new Set<string>();
+    if (clock.nowMs() - this.#lookedAtMs > STALL_MS) this.#startOver();
+    const nowMs = clock.nowMs();
+    this.#lookedAtMs = nowMs;
+    const hosts = this.#deps.hosts();
+    const away = hosts.filter((host) => isWatched(host) && !present.has(host.name));
+    const members = away.length === 0 ? [] : this.#deps.members();
+    const left = new Set(members.flatMap(({ name, status }) => (status === "left" ? name : [])));
+    this.#absences = new Map(
+      away.map((host) => {
+        const { sinceMs = nowMs, hasLeft = false } = this.#absences.get(keyOf(host)) ?? {};
+        return [keyOf(host), { sinceMs, hasLeft: hasLeft || left.has(host.name) }];
+      }),
+    );
+    const vanished = [...this.#absences.values()].filter(({ hasLeft }) => !hasLeft).length;
+    const here = hosts.filter(({ name }) => present.has(name)).length;
+    if (vanished > 1 && vanished > here) this.#heldAtMs = nowMs;
+  }
+
+  #logHold(): void {
+    const { length: hosts } = this.held;
+    if (hosts > 0 && !this.#isHoldLogged)
+      this.#deps.log.warn("most hosts are away; holding their removal", {
+        hosts,
+        next: "check this server's network; if the hosts are gone, run `meshctl host prune`",
+      });
+    this.#isHoldLogged = hosts > 0;
+  }
+
+  async #present(): Promise<ReadonlySet<string>> {
+    const seated = new Set([...(await this.#deps.seenByOthers()), ...this.#deps.connected()]);
+    // The pool's report costs time for each member.
+    if (this.#deps.hosts().every(({ name }) => seated.has(name))) return seated;
+    const answering = this.#deps
+      .members()
+      .flatMap(({ name, status, isDown }) => (status === "alive" && !isDown ? name : []));
+    return new Set([...seated, ...answering]);
+  }
+
+  #startOver(): void {
+    this.#absences.clear();
+    this.#listeningSinceMs = this.#deps.clock.nowMs();
+  }
+
+  #isOverdue(host: HostRecord): boolean {
+    const awayMs = this.awayMs(host);
+    if (awayMs === undefined || host.removeAfterMs === undefined) return false;
+    const isSettled = this.#lookedAtMs - this.#listeningSinceMs >= RECONNECT_GRACE_MS;
+    return isSettled && awayMs >= host.removeAfterMs;
+  }
+
+  /** When a partition heals, hosts return one by one. Each gets its whole removal time again after the hold has ended. */
+  #isHeld(host: HostRecord): boolean {
+    const waitMs = Math.max(host.removeAfterMs ?? 0, RECONNECT_GRACE_MS);
+    const isHopeless = (this.awayMs(host) ?? 0) >= this.#heldMaxMs;
+    if (isHopeless || this.#absences.get(keyOf(host))?.hasLeft === true) return false;
+    return this.#lookedAtMs - this.#heldAtMs < waitMs;
+  }
+
+  async #remove(who: string, isDue: (host: HostRecord) => boolean): Promise<readonly string[]> {
+    let names: readonly string[] = [];
+    const changed = await this.#deps.changeHosts(who, (hosts) => {
+      const connected = new Set(this.#deps.connected()); // A host may have returned since the last look.
+      const change = removedFor((host) =>
+        isDue(host) && !connected.has(host.name) ? this.#reason(host) : undefined,
+      )(hosts);
+      names = change?.removeHosts ?? [];
+      return change;
+    });
+    if (!changed.ok || names.length === 0) return [];
+    this.#deps.log.info("removed absent hosts", { count: names.length, first: names[0] });
+    return names;
+  }
+
+  #reason(host: HostRecord): string {
+    return absenceReason(this.awayMs(host) ?? 0);
+  }
+}

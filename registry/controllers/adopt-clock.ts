@@ -1,0 +1,40 @@
+// The time that a pending step has left, on the monotonic clock. The stored deadline is on the wall clock, which may jump or differ between servers.
+// So it counts in full only for a step that the server finds at its start.
+import { isPendingPhase, undoAfterMs } from "../../agent/api/session/adoption.ts";
+import type { Clock } from "../../agent/base/clock.ts";
+import { PREPARES_MAX_MS } from "../model/adoption-steps.ts";
+import type { StepRecord } from "../store/store.ts";
+
+/** A running server sees a new deadline within this time. */
+const SEES_WITHIN_MS = 1_000;
+/** Deadlines of the pending step's two phases. A reader with an older state must not replace the newer one. */
+const DEADLINES_MAX = 4;
+
+export class StepClock {
+  readonly #clock: Clock;
+  readonly #dueAtMs = new Map<string, number>();
+
+  /** `found`: the step that was pending when the server started. */
+  constructor(clock: Clock, found: StepRecord | undefined) {
+    this.#clock = clock;
+    if (found !== undefined) this.#note(found, Number.POSITIVE_INFINITY);
+  }
+
+  /** 0: the step is overdue or has ended. The first call for a deadline starts its count. */
+  leftMs(step: StepRecord): number {
+    if (!isPendingPhase(step.phase)) return 0;
+    const dueAtMs = this.#dueAtMs.get(keyOf(step)) ?? this.#note(step, SEES_WITHIN_MS);
+    return Math.max(0, dueAtMs - this.#clock.nowMs());
+  }
+
+  #note(step: StepRecord, ageMaxMs: number): number {
+    const fullMs = step.phase === "preparing" ? PREPARES_MAX_MS : undoAfterMs(step.checks);
+    const ageMs = fullMs - (step.untilMs - this.#clock.wallMs());
+    const dueAtMs = this.#clock.nowMs() + fullMs - Math.min(ageMaxMs, Math.max(0, ageMs));
+    this.#dueAtMs.set(keyOf(step), dueAtMs);
+    for (const key of [...this.#dueAtMs.keys()].slice(0, -DEADLINES_MAX)) this.#dueAtMs.delete(key);
+    return dueAtMs;
+  }
+}
+
+const keyOf = ({ id, phase }: StepRecord): string => `${id} ${phase === "preparing"}`;

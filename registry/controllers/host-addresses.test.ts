@@ -1,0 +1,178 @@
+import { beforeEach, expect, test } from "bun:test";
+import { SILENT_LOG } from "../../agent/base/log.ts";
+import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
+import {
+  ELSEWHERE_MS,
+  HostAddresses,
+  LOOK_EVERY_MS,
+  MOVES,
+  POOLED_MS,
+  RETURN_MS,
+  SETTLED_MS,
+  type Seated,
+} from "./host-addresses.ts";
+
+const [A, B] = ["10.0.0.1", "10.0.0.2"] as const;
+
+let clock: VirtualClock;
+let addresses: HostAddresses;
+let seated: Seated | undefined;
+let stored: { addresses: readonly string[]; areAddressesPinned: boolean };
+let versions: string[];
+let refused: string[];
+let isElsewhere: boolean;
+let isSilent: boolean;
+/** What the store answers to the next move, which it does not write. */
+let trouble: Error | undefined;
+
+beforeEach(() => {
+  clock = new VirtualClock();
+  seated = undefined;
+  stored = { addresses: [A], areAddressesPinned: false };
+  [versions, refused, trouble] = [[], [], undefined];
+  [isElsewhere, isSilent] = [false, false];
+  addresses = new HostAddresses({
+    clock,
+    timers: clock,
+    log: SILENT_LOG,
+    seated: () => (seated === undefined ? [] : [seated]),
+    recordOf: () => stored,
+    refuse: ({ remoteAddress }, first) => refused.push(`${remoteAddress} for ${first}`),
+    move: (_, address) => {
+      const refusal = trouble;
+      trouble = undefined;
+      if (refusal !== undefined) return Promise.reject(refusal);
+      stored = { ...stored, addresses: [address] };
+      versions.push(address);
+      return Promise.resolve();
+    },
+    isElsewhere: () => Promise.resolve(isElsewhere),
+    isSilent: () => isSilent,
+  });
+});
+
+async function pass(ms: number): Promise<void> {
+  for (let passed = 0; passed < ms; passed += LOOK_EVERY_MS / 2) {
+    clock.pass(LOOK_EVERY_MS / 2);
+    for (let i = 0; i < 20; i++) await Promise.resolve();
+  }
+}
+async function connect(
+  remoteAddress: string | undefined,
+  ownAddresses: readonly string[] = [],
+): Promise<void> {
+  seated = { host: "a", remoteAddress, ownAddresses };
+  await addresses.follow(seated);
+}
+
+test("a host that moved is followed at once, a few times in a row", async () => {
+  await pass(RETURN_MS);
+  for (const address of [B, A, "10.0.0.3", B]) {
+    await connect(address);
+    expect(stored.addresses).toEqual([address]);
+  }
+  expect(addresses.restless("a")).toBeUndefined();
+});
+
+test("a host that keeps changing its address keeps the old one, is told of, and is followed once it stays somewhere", async () => {
+  await pass(RETURN_MS);
+  const begunMs = clock.wallMs();
+  for (let i = 0; i < 300; i++) {
+    await connect(i % 2 === 0 ? B : A);
+    await pass(1_000);
+  }
+  expect(versions.length).toBe(MOVES.burst);
+  expect(addresses.restless("a")?.sinceMs).toBeLessThan(begunMs + 10_000);
+  expect(addresses.restless("a")?.address).not.toBe(stored.addresses[0]);
+  await connect("10.0.0.9");
+  await pass(SETTLED_MS - 2_000);
+  expect(stored.addresses).not.toEqual(["10.0.0.9"]);
+  await pass(4_000);
+  expect(stored.addresses).toEqual(["10.0.0.9"]);
+  expect(addresses.restless("a")).toBeUndefined();
+});
+
+test("a host that moves each minute for an hour makes no more versions than its budget regains", async () => {
+  await pass(RETURN_MS);
+  for (let minute = 0; minute < 60; minute++) {
+    await connect(`10.0.1.${minute}`);
+    await pass(60_000);
+  }
+  expect(versions.length).toBeLessThanOrEqual(MOVES.burst + 3_600_000 / MOVES.regainMs);
+});
+
+test("an operator's address, loopback and a host that is none are left alone; a host without an address gets its first", async () => {
+  stored = { addresses: [A], areAddressesPinned: true };
+  await connect(B);
+  stored = { addresses: [A], areAddressesPinned: false };
+  await connect(undefined);
+  await pass(60_000);
+  expect(versions).toEqual([]);
+  stored = { addresses: [], areAddressesPinned: false };
+  await connect(B);
+  expect(versions).toEqual([B]);
+});
+
+test("an address that the store refused, or whose answer was lost, is mended without a new session", async () => {
+  await pass(RETURN_MS);
+  trouble = new Error("no leader");
+  await connect(B);
+  expect(stored.addresses).toEqual([A]);
+  await pass(LOOK_EVERY_MS);
+  expect(stored.addresses).toEqual([B]);
+  // Another's address was written before its session was refused: what earlier servers did.
+  stored = { addresses: ["10.0.0.66"], areAddressesPinned: false };
+  await pass(LOOK_EVERY_MS);
+  expect(stored.addresses).toEqual([B]);
+});
+
+test("after a start of the server a host gets time to come back from where it was, unless the pool says that nobody is there", async () => {
+  await connect(B);
+  await pass(RETURN_MS - 2_000);
+  expect(versions).toEqual([]);
+  isSilent = true;
+  await pass(LOOK_EVERY_MS);
+  expect(versions).toEqual([B]);
+});
+
+test("a copy that connects to another server is refused there, and its address is never stored", async () => {
+  await pass(RETURN_MS);
+  isElsewhere = true;
+  await connect(B);
+  await pass(ELSEWHERE_MS - 2_000);
+  expect(refused).toEqual([]);
+  await pass(4_000);
+  expect(refused[0]).toBe(`${B} for ${A}`);
+  expect(versions).toEqual([]);
+});
+
+test("a host that moved from another server, which notices it late, is followed as soon as that one does", async () => {
+  await pass(RETURN_MS);
+  isElsewhere = true;
+  await connect(B);
+  await pass(20_000);
+  isElsewhere = false;
+  await pass(LOOK_EVERY_MS);
+  expect([versions, refused]).toEqual([[B], []]);
+});
+
+test("an agent that starts again and calls from another address has not moved: the pool still speaks of the one before it", async () => {
+  await pass(RETURN_MS);
+  isSilent = true;
+  await connect(B, [A, B]);
+  await pass(POOLED_MS - LOOK_EVERY_MS);
+  isSilent = false;
+  await pass(60_000);
+  expect(versions).toEqual([]);
+});
+
+test("a host that calls from another of its addresses has not moved, unless nobody answers at the stored one", async () => {
+  await pass(RETURN_MS);
+  for (let i = 0; i < 20; i++)
+    await connect(i % 2 === 0 ? "2001:db8::1" : B, [A, B, "2001:db8::1"]);
+  await pass(60_000);
+  expect(versions).toEqual([]);
+  isSilent = true;
+  await pass(LOOK_EVERY_MS);
+  expect(versions).toEqual([B]);
+});

@@ -1,0 +1,187 @@
+// Moves Rollouts by what agents tell of them. Several servers may do so at once: each sees the sum of all, and each step is computed from the
+// stored status in one commit, so one of them takes it. A server that restarts is told everything again.
+
+import type {
+  RolloutReport,
+  RolloutStatus,
+  RolloutView,
+  VersionFigures,
+} from "../../agent/api/ironmesh/rollout-status.ts";
+import { readRollout } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
+import type { Log } from "../../agent/base/log.ts";
+import {
+  FAILED,
+  type Group,
+  latencyOfShare,
+  requestsOf,
+} from "../../agent/policy/canary-analysis.ts";
+import type { Mesh } from "../changes/mesh.ts";
+import { advance, waitsFor } from "../model/rollout-steps.ts";
+import { RolloutSums, type Seen, type ServerNote } from "../model/rollout-sums.ts";
+import type { Publication } from "../model/units.ts";
+import type { Hub } from "../push/hub.ts";
+import { serverNote } from "../push/rollout-message.ts";
+import type { Store } from "../store/store.ts";
+
+const LOOK_MS = 1_000;
+/** After a start agents get this long to come back and tell before a step is taken. */
+const RETURN_MS = 15_000;
+
+export interface RolloutKeeperDeps {
+  readonly hub: Hub;
+  readonly mesh: Mesh;
+  readonly store: Pick<Store, "exchange">;
+  readonly clock: Clock;
+  readonly timers: Timers;
+  readonly log: Log;
+}
+
+interface Stored {
+  readonly name: string;
+  readonly document: ResourceDocument;
+  readonly status: RolloutStatus;
+  /** When this server first saw the step, monotonic. */
+  readonly knownSinceMs: number;
+}
+
+const isUnderWay = ({ status: { phase } }: Stored): boolean =>
+  phase === "running" || phase === "paused";
+
+export class RolloutKeeper {
+  readonly #deps: RolloutKeeperDeps;
+  readonly #sums = new RolloutSums();
+  readonly #startedMs: number;
+  /** Of this run, among the mesh's servers. */
+  readonly #id = crypto.randomUUID();
+  #timer: Timer;
+  #published: Publication | undefined;
+  #rollouts: readonly Stored[] = [];
+  #isMoving = false;
+  #trouble: string | undefined;
+
+  constructor(deps: RolloutKeeperDeps) {
+    this.#deps = deps;
+    this.#startedMs = deps.clock.nowMs();
+    this.#timer = this.#wait();
+  }
+
+  hear(host: string, { rollouts }: RolloutReport): void {
+    // Names that hosts make up must not be kept.
+    const known = rollouts.filter(({ name, sinceMs }) =>
+      this.#stored.some((one) => one.name === name && one.status.sinceMs === sinceMs),
+    );
+    if (this.#sums.hear(host, known, this.#deps.clock.nowMs())) void this.#look();
+  }
+
+  stop(): void {
+    this.#timer.cancel();
+  }
+
+  /** Of all hosts of the mesh, since the step began. */
+  #seen(): (one: Stored) => Seen {
+    const { hub, clock } = this.#deps;
+    const own = this.#sums.own(hub.connectedHosts, clock.nowMs());
+    return ({ name, status }) => this.#sums.seen(own, name, status.sinceMs);
+  }
+
+  views(): RolloutView[] {
+    const seenOf = this.#seen();
+    return this.#stored.map((one) => {
+      const { name, document, status } = one;
+      const spec = readRollout(document);
+      const seen = seenOf(one);
+      const { step: _, ...rest } = status;
+      const waits = waitsFor(spec, status, seen);
+      return {
+        name,
+        from: spec.from,
+        to: spec.to,
+        ...rest,
+        before: figuresOf(seen.before),
+        now: figuresOf(seen.now),
+        ...(waits === undefined ? {} : { waitsFor: waits }),
+      };
+    });
+  }
+
+  #wait(): Timer {
+    return this.#deps.timers.after(LOOK_MS, () => {
+      this.#timer = this.#wait();
+      void this.#look();
+    });
+  }
+
+  get #stored(): readonly Stored[] {
+    const { latest } = this.#deps.hub;
+    if (latest === this.#published) return this.#rollouts;
+    this.#published = latest;
+    const before = new Map(this.#rollouts.map((one) => [`${one.name} ${one.status.sinceMs}`, one]));
+    const nowMs = this.#deps.clock.nowMs();
+    this.#rollouts = (latest?.resources ?? []).flatMap((document) => {
+      const { kind, metadata, status } = document;
+      if (kind !== "Rollout" || status === undefined) return [];
+      const name = `${metadata.namespace}/${metadata.name}`;
+      const knownSinceMs = before.get(`${name} ${status.sinceMs}`)?.knownSinceMs ?? nowMs;
+      return [{ name, document, status, knownSinceMs }];
+    });
+    if (this.#rollouts.length === 0) this.#sums.forget();
+    return this.#rollouts;
+  }
+
+  async #look(): Promise<void> {
+    if (this.#isMoving) return;
+    this.#isMoving = true;
+    try {
+      const running = this.#stored.filter(isUnderWay);
+      if (running.length > 0) await this.#exchange();
+      const seenOf = this.#seen();
+      for (const one of running) await this.#move(one, seenOf(one));
+      this.#trouble = undefined;
+    } catch (cause) {
+      const text = String(cause);
+      if (text !== this.#trouble)
+        this.#deps.log.warn("rollouts stay as they are until the store answers", { cause: text });
+      this.#trouble = text;
+    } finally {
+      this.#isMoving = false;
+    }
+  }
+
+  async #exchange(): Promise<void> {
+    const { hub, store, clock } = this.#deps;
+    const rollouts = this.#sums.own(hub.connectedHosts, clock.nowMs());
+    const note: ServerNote = { server: this.#id, rollouts };
+    const texts = await store.exchange(JSON.stringify(note));
+    const notes = texts.flatMap((text) => serverNote.safeParse(JSON.parse(text)).data ?? []);
+    this.#sums.hearServers(notes, clock.nowMs());
+  }
+
+  async #move(one: Stored, seen: Seen): Promise<void> {
+    const { name, document, status, knownSinceMs } = one;
+    const { mesh, clock, log } = this.#deps;
+    const nowMs = clock.wallMs();
+    // A clock that was set back must not hold a step up.
+    const lastedMs = Math.max(nowMs - status.sinceMs, clock.nowMs() - knownSinceMs);
+    const isComplete = clock.nowMs() - this.#startedMs >= RETURN_MS;
+    const next = advance(readRollout(document), status, seen, { nowMs, lastedMs, isComplete });
+    if (next === undefined) return;
+    // The counts are void for another step, which another server or an operator may have begun.
+    let isOurs = false;
+    const moved = await mesh.steer(name, "rollout", (_spec, stored) => {
+      isOurs = stored.sinceMs === status.sinceMs && stored.phase === status.phase;
+      return isOurs ? next : undefined;
+    });
+    const { phase, weight, reason } = next;
+    if (!moved.ok) log.warn("rollout not moved", { rollout: name, code: moved.error.code });
+    else if (isOurs) log.info("rollout moved", { rollout: name, phase, weight, reason });
+  }
+}
+
+function figuresOf(group: Group): VersionFigures {
+  const requests = requestsOf(group);
+  if (requests === 0) return { requests };
+  const successRatio = 1 - (group[FAILED] ?? 0) / requests;
+  return { requests, successRatio, p95Ms: latencyOfShare(group, 0.95) };
+}

@@ -1,0 +1,54 @@
+// The side panel of one edge: its two ends, its figures and its problem.
+import type { EdgeView, GraphView } from "../../../../agent/api/session/edges.ts";
+import { addressWith, link } from "../ui/address.ts";
+import { h, setAttribute, setText } from "../ui/dom.ts";
+import { HEALTH_WORDS, LOCK_WORDS, nameOf } from "../ui/format.ts";
+import { recordingLink } from "../views/recordings.ts";
+import { type DetailEvents, figuresOf } from "./detail.ts";
+
+export class EdgeDetail {
+  readonly element: HTMLElement;
+  readonly id: string;
+  readonly #state = h("span", { class: "state" });
+  readonly #where = h("p", { class: "where" });
+  readonly #figures = h("dl", { class: "figures" });
+  readonly #problem = h("p", { class: "problem" });
+  readonly #close = h(
+    "button",
+    { type: "button", class: "close", "aria-label": "Back to the overview" },
+    "✕",
+  );
+
+  constructor(edge: EdgeView, graph: GraphView, events: DetailEvents) {
+    this.id = edge.id;
+    this.#close.addEventListener("click", () => events.onClose());
+    const end = (id: string): HTMLElement => {
+      const node = graph.nodes.find((one) => one.id === id);
+      return link(addressWith({ node: id, edge: undefined }), node ? nameOf(node) : id);
+    };
+    const heading = h("h2", {}, end(edge.source), " → ", end(edge.destination));
+    this.element = h(
+      "div",
+      { class: "detail" },
+      h("header", {}, h("div", {}, heading, this.#where), this.#state, this.#close),
+      this.#figures,
+      this.#problem,
+      recordingLink(edge),
+    );
+  }
+
+  focus(): void {
+    this.#close.focus();
+  }
+
+  /** Called every two seconds. */
+  show(graph: GraphView): void {
+    const edge = graph.edges.find(({ id }) => id === this.id);
+    if (edge === undefined) return;
+    setText(this.#state, HEALTH_WORDS[edge.health]);
+    setAttribute(this.#state, "data-health", edge.health);
+    setText(this.#where, `${edge.protocol.toUpperCase()}, ${LOCK_WORDS[edge.mtls]}`);
+    this.#figures.replaceChildren(...figuresOf(edge));
+    setText(this.#problem, edge.problem ?? "");
+  }
+}

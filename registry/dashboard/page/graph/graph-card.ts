@@ -1,0 +1,65 @@
+// One node of the drawing: a button with its name, and a line of figures.
+import type { NodeView } from "../../../../agent/api/session/edges.ts";
+import { setAttribute, setText, svg } from "../ui/dom.ts";
+import { counted, HEALTH_WORDS, nameOf, rateText, shortenedName } from "../ui/format.ts";
+import type { Point } from "./edge-route.ts";
+import { figuresText } from "./graph-edge.ts";
+import { GROUP } from "./graph-scope.ts";
+import { type Layout, NAME_CHARS_MAX } from "./layout.ts";
+
+export interface DrawnNode {
+  readonly element: SVGGElement;
+  /** Follows `element`. It is no part of the button, so that voice control finds the button by its name alone. */
+  readonly sub: SVGTextElement;
+  /** `members`: if the node is a group. */
+  update(node: NodeView, isCalling: boolean, members?: readonly NodeView[]): void;
+}
+
+export function drawNode(node: NodeView, { x, y }: Point, { card, isCrowded }: Layout): DrawnNode {
+  const { width, height } = card;
+  const [left, top, baseline] = [x - width / 2, y - height / 2, isCrowded ? 24 : 27];
+  const sub = svg("text", { class: "sub", x: left + 18, y: top + 48, "aria-hidden": "true" });
+  const sign = svg("text", { class: "sign", x: width - 10, y: baseline, "text-anchor": "end" });
+  const title = svg("title");
+  const box = { width, height, rx: isCrowded ? 9 : 12 };
+  const element = svg(
+    "g",
+    { transform: `translate(${left} ${top})`, tabindex: -1, role: "button" },
+    title,
+    node.id.startsWith(GROUP) ? svg("rect", { class: "pile", x: 5, y: 5, ...box }) : undefined,
+    svg("rect", { class: "card", ...box }),
+    svg("rect", { class: "stripe", y: height / 5, width: 4, height: 0.6 * height, rx: 2 }),
+    svg("text", { class: "name", x: 18, y: baseline }, shortenedName(nameOf(node), NAME_CHARS_MAX)),
+    sign,
+  );
+  const update: DrawnNode["update"] = (now, isCalling, members) => {
+    const figures = members ? groupLine(now, members) : figuresLine(now, isCalling);
+    setAttribute(element, "data-health", now.health);
+    setAttribute(element, "data-kind", now.kind);
+    setText(sub, figures);
+    setText(sign, SIGNS[now.health]);
+    setAttribute(element, "aria-label", `${nameOf(now)}: ${HEALTH_WORDS[now.health]}, ${figures}`);
+    setText(title, `${now.name}${now.namespace === "" ? "" : `.${now.namespace}`}\n${figures}`);
+  };
+  return { element, sub, update };
+}
+
+const SIGNS = { ok: "", degraded: "!", failing: "✕", idle: "" } as const;
+
+const groupLine = ({ figures, health }: NodeView, members: readonly NodeView[]): string => {
+  const size = counted(members.length, members[0]?.kind === "host" ? "host" : "service");
+  return health === "idle" ? size : `${size} · ${rateText(figures)}`;
+};
+
+const figuresLine = (node: NodeView, isCalling: boolean): string => {
+  const { figures, health, versions } = node;
+  const shown = versions.length > 1 ? ` · ${versions.length} versions` : "";
+  if (health === "idle")
+    return node.kind === "host" || node.kind === "outside"
+      ? KIND_WORDS[node.kind]
+      : `${isCalling ? "only calls others" : "no traffic"}${shown}`;
+  // The card has room for one of the two shares.
+  const hidden = health === "failing" ? { refusedRatio: 0 } : { successRatio: undefined };
+  return `${figuresText(figures.refusedRatio ? { ...figures, ...hidden } : figures)}${shown}`;
+};
+const KIND_WORDS = { host: "processes of no workload", outside: "not of this mesh" } as const;

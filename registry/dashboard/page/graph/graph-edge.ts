@@ -1,0 +1,102 @@
+// One edge of the drawing: its line, and a label with its figures.
+import type { EdgeView, Figures } from "../../../../agent/api/session/edges.ts";
+import { setAttribute, setText, svg } from "../ui/dom.ts";
+import {
+  isQuiet,
+  LOCK_WORDS,
+  msText,
+  outcomeText,
+  rateText,
+  refusedText,
+  shortened,
+  successText,
+} from "../ui/format.ts";
+import { lock } from "../ui/lock.ts";
+import { type Line, pathOf } from "./edge-route.ts";
+import { type Layout, PILL } from "./layout.ts";
+
+export interface DrawnEdge {
+  update(edge: EdgeView): void;
+  readonly element: SVGGElement;
+  readonly line: SVGGElement;
+}
+
+export function drawEdge(edge: EdgeView, layout: Layout): DrawnEdge | undefined {
+  const placed = layout.edges.get(edge.id);
+  if (placed === undefined) return undefined;
+  const path = pathOf(placed.line);
+  const stroke = svg("path", { class: "stroke", d: path });
+  const title = svg("title");
+  const line = svg(
+    "g",
+    { class: "line" },
+    svg("path", { class: "reach", d: path }),
+    stroke,
+    svg("path", { class: "head", d: headAt(placed.line) }),
+  );
+  const words = svg("text", { x: 12, y: 4, "text-anchor": "middle" });
+  const { width, height } = PILL;
+  const key = lock();
+  key.element.setAttribute("transform", `translate(${-width / 2 + 8} -7)`);
+  const element = svg(
+    "g",
+    { class: "label", transform: `translate(${placed.label.x} ${placed.label.y})` },
+    title,
+    svg("rect", { x: -width / 2, y: -height / 2, width, height, rx: height / 2 }),
+    key.element,
+    words,
+  );
+  const update = (now: EdgeView): void => {
+    for (const one of [line, element]) setAttribute(one, "data-health", now.health);
+    setAttribute(stroke, "stroke-width", thickness(now).toFixed(1));
+    key.show(now.mtls);
+    setText(words, labelOf(now));
+    setText(title, toldOf(now));
+  };
+  return { element, line, update };
+}
+
+const labelOf = ({ health, figures, problem }: EdgeView): string => {
+  if (health === "idle") return "no traffic";
+  if (problem !== undefined && health === "failing")
+    return `✕ ${shortened(problem.split(",")[0] ?? "", 20)}`;
+  if (health === "degraded" && figures.refusedRatio)
+    // There is room for one of the two shares.
+    return `${rateText(figures)} · ${refusedText(figures)} refused`;
+  const latency = figures.p95Ms === undefined ? "" : ` · ${msText(figures.p95Ms)}`;
+  return `${figuresText(figures)}${latency}`;
+};
+
+/** An open connection moves bytes; until one begins or breaks there is no success to tell. */
+export const figuresText = (figures: Figures): string =>
+  isQuiet(figures) ? rateText(figures) : `${rateText(figures)} · ${outcomeText(figures)}`;
+
+const toldOf = ({ figures, mtls, problem, protocol }: EdgeView): string => {
+  const { p50Ms, p95Ms, p99Ms } = figures;
+  const lines = [
+    problem,
+    `${protocol.toUpperCase()}, ${LOCK_WORDS[mtls]}`,
+    `${rateText(figures)}, success ${successText(figures)}, refused ${refusedText(figures)}`,
+    p50Ms === undefined
+      ? undefined
+      : `p50 ${msText(p50Ms)}, p95 ${msText(p95Ms)}, p99 ${msText(p99Ms)}`,
+  ];
+  return lines.filter((text) => text !== undefined).join("\n");
+};
+
+/** Ten times the rate, one and a half pixels more. */
+const thickness = ({ figures }: EdgeView): number => {
+  const weight = figures.requestsPerSecond + figures.connectionsPerSecond;
+  return Math.min(6, 1.6 + 1.2 * Math.log10(1 + weight));
+};
+
+/** An arrow's head where the line ends. */
+function headAt(line: Line): string {
+  const end = line.at(-1);
+  const before = line.at(-2);
+  if (end === undefined || before === undefined) return "";
+  const angle = Math.atan2(end.y - before.y, end.x - before.x);
+  const corner = (turn: number): string =>
+    `${(end.x - 9 * Math.cos(angle + turn)).toFixed(1)},${(end.y - 9 * Math.sin(angle + turn)).toFixed(1)}`;
+  return `M${end.x.toFixed(1)},${end.y.toFixed(1)}L${corner(0.45)}L${corner(-0.45)}Z`;
+}

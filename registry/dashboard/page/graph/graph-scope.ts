@@ -1,0 +1,184 @@
+// The part of the graph that is drawn: focus, then filters, then groups, then a bound on the edges. Pure.
+import type {
+  EdgeView,
+  Figures,
+  GraphView,
+  Health,
+  NodeView,
+} from "../../../../agent/api/session/edges.ts";
+import { TROUBLE } from "../ui/format.ts";
+
+/** More nodes with traffic than this are grouped, unless the user chooses otherwise. */
+const UNGROUPED_MAX = 40;
+/** The layout blocks the browser, and its time grows faster than the number of edges. */
+export const DRAWN_EDGES_MAX = 250;
+export const GROUP = "group/";
+
+export interface Scope {
+  /** A node's id: only its callers and callees, up to `hops` calls away. */
+  readonly focus?: string | undefined;
+  readonly hops?: number;
+  /** Words that one end of an edge must contain. */
+  readonly filter?: string | undefined;
+  /** `problems` or `plaintext`. */
+  readonly show?: string | undefined;
+  /** `namespace`, `prefix` or `none`. Anything else groups only a crowd. */
+  readonly group?: string | undefined;
+  /** The group whose members are drawn. */
+  readonly open?: string | undefined;
+}
+
+export interface Scoped {
+  /** With groups as nodes. */
+  readonly drawn: GraphView;
+  /** The edges and nodes in the scope, before grouping. */
+  readonly edges: readonly EdgeView[];
+  readonly nodes: readonly NodeView[];
+  /** The members of each drawn group, by its id. */
+  readonly groups: ReadonlyMap<string, readonly NodeView[]>;
+  /** Edges beyond DRAWN_EDGES_MAX. */
+  readonly cut: number;
+}
+
+/** `before`: the edges drawn last. A cut prefers them, so that changing rates cause no new layout. */
+export function scoped(graph: GraphView, scope: Scope, before?: GraphView): Scoped {
+  let { nodes, edges } = filtered(graph, scope);
+  const keyOf = groupingOf(nodes, edges, scope.group);
+  const opened = new Set(nodes.filter((one) => keyOf(one) === scope.open).map(({ id }) => id));
+  if (scope.open !== undefined && opened.size > 0) {
+    edges = edges.filter(
+      ({ source, destination }) => opened.has(source) || opened.has(destination),
+    );
+    const ends = endsOf(edges);
+    nodes = nodes.filter(({ id }) => opened.has(id) || ends.has(id));
+  }
+  const folded = nodes.filter((one) => keyOf(one) && !opened.has(one.id) && one.id !== scope.focus);
+  const all = Map.groupBy(folded, (node) => `${GROUP}${keyOf(node)}`);
+  const groups = new Map([...all].filter(([, members]) => members.length > 1));
+  const groupOf = new Map([...groups].flatMap(([id, members]) => members.map((m) => [m.id, id])));
+  const was = new Set(before?.edges.map(({ id }) => id));
+  const rank = ({ id, health }: EdgeView): number => 2 * TROUBLE[health] + (was.has(id) ? 0 : 1);
+  const between = foldedEdges(edges, groupOf).sort((a, b) => rank(a) - rank(b));
+  const kept = between.slice(0, DRAWN_EDGES_MAX);
+  const [keptEnds, allEnds] = [endsOf(kept), endsOf(between)];
+  const arriving = Map.groupBy(edges, ({ destination }) => groupOf.get(destination));
+  const drawnNodes = [
+    ...nodes.filter(({ id }) => !groupOf.has(id) && (keptEnds.has(id) || !allEnds.has(id))),
+    ...[...groups.keys()].map((id) => groupNode(id, arriving.get(id) ?? [])),
+  ];
+  const drawn = { ...graph, nodes: drawnNodes, edges: kept };
+  return { drawn, nodes, edges, groups, cut: between.length - kept.length };
+}
+
+const endsOf = (edges: readonly EdgeView[]): Set<string> =>
+  new Set(edges.flatMap(({ source, destination }) => [source, destination]));
+
+function filtered(graph: GraphView, scope: Scope): Pick<GraphView, "nodes" | "edges"> {
+  const { focus, hops = 1, filter = "", show } = scope;
+  const words = filter.trim().toLowerCase().split(/\s+/);
+  const matches = ({ id, name, namespace }: NodeView): boolean =>
+    words.every((word) =>
+      `${name}.${namespace} ${id.slice(id.indexOf("/") + 1)}`.toLowerCase().includes(word),
+    );
+  const named = new Set(graph.nodes.filter(matches).map(({ id }) => id));
+  const near = focus === undefined ? undefined : around(graph.edges, focus, hops);
+  const edges = graph.edges.filter(
+    (edge) =>
+      (near?.has(edge) ?? true) &&
+      (named.has(edge.source) || named.has(edge.destination)) &&
+      (show !== "problems" || edge.problem !== undefined) &&
+      (show !== "plaintext" || edge.mtls === "none" || edge.mtls === "some"),
+  );
+  const ends = endsOf(edges);
+  const hasQuiet = focus === undefined && show !== "problems" && show !== "plaintext";
+  const isKept = (id: string): boolean =>
+    ends.has(id) || id === focus || (hasQuiet && named.has(id));
+  return { nodes: graph.nodes.filter(({ id }) => isKept(id)), edges };
+}
+
+/** Callers of callers and callees of callees, but not the other callees of a caller. */
+function around(edges: readonly EdgeView[], id: string, hops: number): Set<EdgeView> {
+  const found = new Set<EdgeView>();
+  for (const [from, to] of [
+    ["source", "destination"],
+    ["destination", "source"],
+  ] as const) {
+    const reached = new Set([id]);
+    for (let hop = 0; hop < hops; hop++)
+      for (const edge of edges.filter((one) => reached.has(one[from]))) {
+        found.add(edge);
+        reached.add(edge[to]);
+      }
+  }
+  return found;
+}
+
+/** A node's group; empty: none. */
+type Grouping = (node: NodeView) => string;
+const byNamespace: Grouping = ({ kind, namespace }) => (kind === "host" ? "(hosts)" : namespace);
+const byPrefix: Grouping = ({ kind, name }) =>
+  kind === "host" ? "(hosts)" : `${name.split(/[-._]/)[0]}*`;
+const ungrouped: Grouping = () => "";
+
+function groupingOf(nodes: readonly NodeView[], edges: readonly EdgeView[], asked?: string) {
+  if (asked === "namespace") return byNamespace;
+  if (asked === "prefix") return byPrefix;
+  if (asked === "none" || endsOf(edges).size <= UNGROUPED_MAX) return ungrouped;
+  const services = nodes.filter(({ kind }) => kind === "service");
+  // A grouping helps if no group holds most services, and if it leaves far fewer nodes.
+  const helps = (keyOf: Grouping): boolean => {
+    const sizes = [...Map.groupBy(services, keyOf).values()].map(({ length }) => length);
+    return Math.max(...sizes) <= 0.8 * services.length && sizes.length <= services.length / 2;
+  };
+  return [byNamespace, byPrefix].find(helps) ?? ungrouped;
+}
+
+const worstOf = (edges: readonly EdgeView[]): Health =>
+  edges.reduce<Health>((a, { health }) => (TROUBLE[health] < TROUBLE[a] ? health : a), "idle");
+
+/** `arriving` includes the calls between its members, so a group never hides a failure. */
+const groupNode = (id: string, arriving: readonly EdgeView[]): NodeView => ({
+  ...{ id, name: id.slice(GROUP.length), namespace: "", kind: "service" },
+  ...{ health: worstOf(arriving), figures: summed(arriving), endpoints: 0, versions: [] },
+});
+
+function foldedEdges(edges: readonly EdgeView[], groupOf: ReadonlyMap<string, string>): EdgeView[] {
+  const moved = edges.flatMap((edge) => {
+    const [from, to] = [groupOf.get(edge.source), groupOf.get(edge.destination)];
+    if (from === undefined && to === undefined) return edge;
+    const [source, destination] = [from ?? edge.source, to ?? edge.destination];
+    return from === to
+      ? []
+      : { ...edge, id: `${GROUP}${source}>${destination}`, source, destination };
+  });
+  return [...Map.groupBy(moved, ({ id }) => id).values()].flatMap((same) => {
+    const [first] = same;
+    if (first === undefined || same.length === 1) return same;
+    const health = worstOf(same);
+    const troubled = same.filter(({ problem }) => problem !== undefined).length;
+    const locks = new Set(same.map(({ mtls }) => mtls).filter((mtls) => mtls !== "unknown"));
+    const mtls = locks.size > 1 ? "some" : ([...locks][0] ?? "unknown");
+    const problem = troubled === 0 ? undefined : `${troubled} of ${same.length} edges`;
+    return { ...first, health, mtls, problem, figures: summed(same) };
+  });
+}
+
+/** Ratios are weighted by calls. Percentiles cannot be merged without their histograms, so they are left out. */
+function summed(edges: readonly EdgeView[]): Figures {
+  const sum = (of: (figures: Figures) => number): number =>
+    edges.reduce((total, { figures }) => total + of(figures), 0);
+  const calls = (one: Figures): number => one.requestsPerSecond + one.connectionsPerSecond;
+  const served = (one: Figures): number => calls(one) * (1 - (one.refusedRatio ?? 0));
+  const ratio = (part: (one: Figures) => number, whole: (one: Figures) => number) =>
+    sum(whole) > 0 ? sum((one) => part(one) * whole(one)) / sum(whole) : undefined;
+  return {
+    requests: sum((one) => one.requests),
+    requestsPerSecond: sum((one) => one.requestsPerSecond),
+    connectionsPerSecond: sum((one) => one.connectionsPerSecond),
+    sentBytesPerSecond: sum((one) => one.sentBytesPerSecond),
+    receivedBytesPerSecond: sum((one) => one.receivedBytesPerSecond),
+    successRatio: ratio((one) => one.successRatio ?? 1, served),
+    refusedRatio: ratio((one) => one.refusedRatio ?? 0, calls),
+    ...{ p50Ms: undefined, p95Ms: undefined, p99Ms: undefined },
+  };
+}

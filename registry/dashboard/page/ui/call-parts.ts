@@ -1,0 +1,44 @@
+// Parts that the views of recordings and of refused calls share.
+import type { HostGap } from "../../../../agent/api/session/recordings.ts";
+import { type Child, h } from "./dom.ts";
+import { withCode } from "./parts.ts";
+
+const times = new Intl.DateTimeFormat("en", {
+  ...{ month: "short", day: "numeric", hourCycle: "h23" },
+  ...{ hour: "2-digit", minute: "2-digit", second: "2-digit" },
+} as const);
+
+/** In the browser's time zone, on one line. */
+export const timeText = (atMs: number): string => times.format(atMs).replaceAll(" ", "\u00a0");
+
+/** A table breaks words anywhere, so its times need an element that stays whole. */
+export const timeCell = (atMs: number): HTMLElement =>
+  h("span", { class: "whole" }, timeText(atMs));
+
+export const twoLines = (first: Child, second: Child): HTMLElement =>
+  h("span", { class: "two-lines" }, first, second && h("span", { class: "notes" }, second));
+
+/** Something is missing, or needs care. */
+export const note = (text: string): HTMLElement => h("p", { class: "caution" }, ...withCode(text));
+
+export const gapNotes = (gaps: readonly HostGap[]): HTMLElement[] =>
+  gaps.map(({ host, error }) => note(`Calls of host ${host} may be missing: ${error}.`));
+
+/** A list of names and values. Undefined values are left out. */
+export const facts = (pairs: { readonly [name: string]: Child }): HTMLElement =>
+  h(
+    "dl",
+    { class: "call-facts" },
+    ...Object.entries(pairs).flatMap(([name, value]) =>
+      value === undefined ? [] : [h("dt", {}, name), h("dd", {}, value)],
+    ),
+  );
+
+/** Returns the earlier element while the new one equals it, so that a refresh keeps the focus and the selection. */
+export function steady(): (made: HTMLElement) => HTMLElement {
+  let shown: HTMLElement | undefined;
+  return (made) => {
+    if (shown === undefined || !made.isEqualNode(shown)) shown = made;
+    return shown;
+  };
+}

@@ -1,0 +1,137 @@
+// One chart of a time series, drawn by uPlot on a canvas. It follows its box and the colour scheme.
+import type uPlot from "uplot";
+import type { Measure, SeriesView } from "../../../../agent/api/operator/series.ts";
+import { h, setText } from "./dom.ts";
+
+const HEIGHT = 190;
+
+export interface ChartShape {
+  readonly title: string;
+  /** `colour` names a custom property of page.css. Dashes tell the lines apart without colour. */
+  readonly lines: readonly { measure: Measure; label: string; colour: string; dash?: number[] }[];
+  text(value: number): string;
+  /** The axis reaches at least this value, so that noise does not look like a peak. */
+  readonly topMin: number;
+}
+
+/** Seconds since the epoch. */
+export type Span = readonly [from: number, to: number];
+
+export const timesOf = ({ fromMs, stepMs, values }: SeriesView): number[] =>
+  values.requestsPerSecond.map((_, i) => (fromMs + i * stepMs) / 1_000);
+
+export const clockText = (seconds: number): string =>
+  new Date(seconds * 1_000).toLocaleTimeString("en-GB", { hour: "2-digit", minute: "2-digit" });
+
+export class Chart {
+  readonly element: HTMLElement;
+  readonly #shape: ChartShape;
+  readonly #onZoom: (span: Span) => void;
+  readonly #closed: AbortSignal;
+  readonly #box = h("div", { class: "plot", "aria-hidden": "true" });
+  readonly #summary = h("p", { class: "notes" });
+  #plot: uPlot | undefined;
+  #data: uPlot.AlignedData = [[]];
+  #span: Span = [0, 1];
+
+  constructor(shape: ChartShape, onZoom: (span: Span) => void, closed: AbortSignal) {
+    this.#shape = shape;
+    this.#onZoom = onZoom;
+    this.#closed = closed;
+    const title = h("h2", {}, shape.title);
+    this.element = h("section", { class: "chart" }, title, this.#summary, this.#box);
+    const resizes = new ResizeObserver(() => this.#plot?.setSize(this.#size));
+    resizes.observe(this.#box);
+    const discard = (): void => {
+      this.#plot?.destroy();
+      this.#plot = undefined;
+    };
+    const repaint = (): void => {
+      discard();
+      void this.#draw();
+    };
+    const scheme = matchMedia("(prefers-color-scheme: dark)");
+    scheme.addEventListener("change", repaint, { signal: closed });
+    closed.addEventListener("abort", () => {
+      resizes.disconnect();
+      discard();
+    });
+  }
+
+  show(series: SeriesView, span: Span): void {
+    const { lines, text } = this.#shape;
+    const times = timesOf(series);
+    this.#span = span;
+    this.#data = [times, ...lines.map(({ measure }) => [...series.values[measure]])];
+    // The sentence is the chart for screen readers.
+    const peaks = lines.flatMap(({ measure, label }) => {
+      const shown = times.map((at, i) =>
+        at < span[0] || at > span[1] ? 0 : (series.values[measure][i] ?? 0),
+      );
+      const top = Math.max(...shown);
+      const at = clockText(times[shown.indexOf(top)] ?? 0);
+      return top > 0 ? `${label} ${text(top)} at ${at}` : [];
+    });
+    setText(this.#summary, peaks.length === 0 ? "None" : `Highest: ${peaks.join(", ")}`);
+    void this.#draw();
+  }
+
+  get #size(): { width: number; height: number } {
+    return { width: Math.max(200, this.#box.clientWidth), height: HEIGHT };
+  }
+
+  async #draw(): Promise<void> {
+    const { default: Plot } = await import("uplot");
+    if (this.#closed.aborted || this.#data[0].length === 0) return;
+    if (this.#plot === undefined) this.#plot = new Plot(this.#options(), this.#data, this.#box);
+    else this.#plot.setData(this.#data);
+  }
+
+  #options(): uPlot.Options {
+    const { lines, text, topMin } = this.#shape;
+    const style = getComputedStyle(document.documentElement);
+    const colour = (name: string): string => style.getPropertyValue(name);
+    const axis = {
+      stroke: colour("--muted"),
+      font: `11px ${style.fontFamily}`,
+      grid: { stroke: colour("--dots"), width: 1 },
+      ticks: { show: false },
+    };
+    // Without a cursor the legend shows the newest step.
+    const legend = (format: (value: number) => string): uPlot.Series.Value => {
+      return (plot, value, line, at) => {
+        const shown = at === null ? plot.data[line]?.at(-1) : value;
+        return typeof shown === "number" ? format(shown) : "–";
+      };
+    };
+    const zoom = (plot: uPlot): void => {
+      const { left, width } = plot.select;
+      plot.setSelect({ left: 0, top: 0, width: 0, height: 0 }, false);
+      if (width > 8) this.#onZoom([plot.posToVal(left, "x"), plot.posToVal(left + width, "x")]);
+    };
+    return {
+      ...this.#size,
+      cursor: { y: false, sync: { key: "traffic" }, drag: { setScale: false } },
+      hooks: { setSelect: [zoom] },
+      scales: {
+        x: { range: () => [...this.#span] },
+        y: { range: (_, __, top) => [0, Math.max(topMin, (top ?? 0) * 1.1)] },
+      },
+      axes: [
+        { ...axis, size: 28, space: 70, values: (_, ticks) => ticks.map(clockText) },
+        { ...axis, size: 64, values: (_, ticks) => ticks.map(text) },
+      ],
+      series: [
+        { label: "At", value: legend(clockText) },
+        ...lines.map((line, i) => ({
+          label: line.label,
+          stroke: colour(line.colour),
+          width: 1.5,
+          dash: line.dash ?? [],
+          value: legend(text),
+          ...(i === 0 ? { fill: `${colour(line.colour)}22` } : {}),
+        })),
+      ],
+    };
+  }
+}

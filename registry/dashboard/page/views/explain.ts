@@ -1,0 +1,229 @@
+// `meshctl explain` as a form. The address holds the question, under the names of the command's options.
+
+import type { ExplainPage } from "../../../../agent/api/operator/page-views.ts";
+import type { ExplainStep, RuleTrace } from "../../../../agent/api/session/explain.ts";
+import { addressOf, currentAddress, go } from "../ui/address.ts";
+import { type Child, h, setText } from "../ui/dom.ts";
+import { badge, copyable, dataUrl, knownNames, placeLink, remarks } from "../ui/parts.ts";
+import { loadedView, type View, type ViewKind } from "../ui/view.ts";
+
+type Verdict = ExplainPage["verdicts"][number];
+
+/** Option, label and placeholder. */
+const MAIN = [
+  ["from", "From", "workload, host or plaintext"],
+  ["to", "To", "service or workload"],
+  ["port", "Port", "the only one"],
+  ["method", "Method", "GET"],
+  ["path", "Path", "/"],
+] as const;
+const MORE = [
+  ["host", "Host header", "the service's name"],
+  ["address", "Caller's address", "its host's address"],
+  ["sni", "TLS server name", "none"],
+  ["header", "Headers, one on each line", "name=value"],
+  ["claim", "Token claims, one on each line", "sub=alice"],
+] as const;
+const OPTIONS = [...MAIN, ...MORE].map(([name]) => name);
+const isList = (name: string): boolean => name === "header" || name === "claim";
+/** The address is in the browser's history and in shared links, so it never gets the value of such a header. */
+const CREDENTIAL = /^([^=:\n]*(?:auth|cookie|token|secret|key|password|session)[^=:\n]*)[=:].*$/gim;
+const HIDDEN = "(hidden)";
+const CREDENTIAL_NOTE =
+  "The form replaces the values of headers with credentials, so this answer only assumes that they are present.";
+
+export const EXPLAIN: ViewKind = {
+  path: "explain",
+  title: "Explain",
+  about: "Tests a call against the policies, with the code that enforces them. No traffic is sent.",
+  open: openExplain,
+};
+
+function openExplain(closed: AbortSignal): View {
+  const { form, showQuestion } = questionForm(closed);
+  const outdated = h("p", { class: "outdated", role: "status" });
+  const announced = h("p", { class: "unseen", role: "status" });
+  let version: number | undefined;
+  let turn = 0;
+  const view = loadedView<ExplainPage>(
+    {
+      // The fragment is never sent. It makes the view ask the same question again.
+      url: (params) =>
+        params.get("from") && params.get("to")
+          ? `${dataUrl("explain")}${queryOf(params)}#${turn}`
+          : undefined,
+      controls: h("div", {}, form, outdated, announced),
+      show(page, params) {
+        version = page.version;
+        setText(announced, page.verdicts.map((one) => `${one.verdict}: ${one.reason}`).join(". "));
+        const isHidden = params.get("header")?.includes(HIDDEN);
+        return [
+          ...page.verdicts.map(verdictSection),
+          remarks([
+            ...page.notes,
+            isHidden ? CREDENTIAL_NOTE : undefined,
+            `The answer is for version ${version} of the configuration.`,
+          ]),
+          copyable(page.command, "The same question for a shell"),
+        ];
+      },
+    },
+    closed,
+  );
+  const showParams = (params: URLSearchParams): void => {
+    [version, turn] = [undefined, turn + 1];
+    for (const line of [outdated, announced]) setText(line, "");
+    showQuestion(params);
+    view.showParams(params);
+  };
+  const markOutdated = (reason: string): void => {
+    if (version !== undefined && outdated.textContent === "")
+      setText(outdated, `${reason} Choose Explain for a new answer.`);
+  };
+  form.addEventListener("input", () => markOutdated("The question has changed."));
+  form.addEventListener("submit", (event) => {
+    event.preventDefault();
+    const values = Object.fromEntries(
+      [...new FormData(form)].map(([name, value]) => [name, String(value).trim()]),
+    );
+    const href = addressOf("explain", {
+      ...values,
+      header: values["header"]?.replace(CREDENTIAL, `$1=${HIDDEN}`),
+    });
+    if (href === location.hash) showParams(currentAddress().params);
+    else go(href);
+  });
+  view.element.classList.add("records");
+  return {
+    element: view.element,
+    showParams,
+    showLive({ mesh }) {
+      if (mesh.version > (version ?? Infinity)) markOutdated("The mesh has changed.");
+    },
+  };
+}
+
+function queryOf(params: URLSearchParams): URLSearchParams {
+  const pairs = [...OPTIONS, "tcp"].flatMap((name) => {
+    const value = params.get(name) ?? "";
+    return (isList(name) ? value.split(/\r?\n/) : [value])
+      .filter(Boolean)
+      .map((one) => [name, one]);
+  });
+  return new URLSearchParams(pairs);
+}
+
+function questionForm(closed: AbortSignal) {
+  const inputs = new Map<string, HTMLInputElement | HTMLTextAreaElement>();
+  const field = ([name, label, placeholder]: readonly [string, string, string]): HTMLElement => {
+    const isName = name === "from" || name === "to";
+    const input = h(isList(name) ? "textarea" : "input", {
+      ...{ name, placeholder, autocomplete: "off", autocapitalize: "off", spellcheck: "false" },
+      ...(isName && { required: true, list: "mesh-names" }),
+      ...(name === "port" && { type: "number", min: 1, max: 65_535 }),
+    });
+    inputs.set(name, input);
+    return h("label", { class: `field-${name}` }, label, input);
+  };
+  const tcp = h("input", { type: "checkbox", name: "tcp", value: "1" });
+  const names = h("datalist", { id: "mesh-names" });
+  const more = h(
+    "details",
+    {},
+    h("summary", {}, "Headers, claims and more"),
+    h("div", { class: "fields" }, ...MORE.map(field)),
+    h("label", {}, tcp, " An opaque TCP connection"),
+  );
+  const submit = h("button", { type: "submit", class: "primary" }, "Explain");
+  const form = h(
+    "form",
+    { class: "question" },
+    h("div", { class: "fields" }, ...MAIN.map(field)),
+    more,
+    submit,
+    names,
+  );
+  void knownNames(closed).then((page) => {
+    for (const value of page.names) names.append(h("option", { value }));
+  });
+  const showQuestion = (params: URLSearchParams): void => {
+    for (const [name, input] of inputs) input.value = params.get(name) ?? "";
+    tcp.checked = params.get("tcp") === "1";
+    more.open ||= tcp.checked || MORE.some(([name]) => params.has(name));
+  };
+  return { form, showQuestion };
+}
+
+function verdictSection({
+  verdict,
+  reason,
+  asked,
+  workloads,
+  steps,
+  admit,
+  notes,
+}: Verdict): HTMLElement {
+  const { from, to, request } = asked;
+  const caller = from.identity ?? `plaintext from ${from.address ?? "any address"}`;
+  const connection = to.serverName === undefined ? "a connection" : `TLS for ${to.serverName}`;
+  const call = request ? `${request.method} ${request.path} (${request.host})` : connection;
+  return h(
+    "section",
+    { class: "verdict" },
+    h("h2", { class: "titled" }, badge(verdict, verdict === "denied" ? "failing" : "ok"), reason),
+    h("p", { class: "asked" }, `${caller} → ${workloads.join(", ")} port ${to.port}: ${call}`),
+    h("ol", {}, ...steps.map(stepItem)),
+    admit.length === 0 ? undefined : h("h3", {}, "To admit it"),
+    ...admit.flatMap(admitParts),
+    remarks(notes),
+  );
+}
+
+const OUTCOMES = {
+  passes: ["passes", "ok"],
+  allows: ["allows it", "ok"],
+  refuses: ["refuses it", "failing"],
+  no_match: ["does not match", "idle"],
+  counts: ["counts it", "degraded"],
+  unknown: ["not known", "degraded"],
+} as const;
+
+function stepItem({ kind, name, says, outcome, rules, rulesOmitted }: ExplainStep): HTMLElement {
+  const [text, health] = OUTCOMES[outcome];
+  const lines = [
+    ...rules.flatMap(ruleLines),
+    ...(rulesOmitted > 0 ? [`and ${rulesOmitted} more rules`] : []),
+  ];
+  return h(
+    "li",
+    {},
+    h(
+      "p",
+      {},
+      `${kind} `,
+      name ? placeLink(kind, name) : "(the default)",
+      ` ${says} `,
+      badge(text, health),
+    ),
+    ...lines.map((line) => h("code", {}, line)),
+  );
+}
+
+function ruleLines({ path, outcome, clauses }: RuleTrace): string[] {
+  if (outcome === "match" && clauses.length === 0) return [`${path} matches`];
+  return clauses.map(({ path: inner, has, omitted, asked }) => {
+    const listed = `${has.join(", ") || "nothing"}${omitted > 0 ? ` and ${omitted} more` : ""}`;
+    return `${path}${inner && `.${inner}`}: has ${listed}; asked ${asked}`;
+  });
+}
+
+function admitParts({ kind, name, edit, path, yaml, widens }: Verdict["admit"][number]): Child[] {
+  const action = edit === "add" ? ", add:" : ", write:";
+  return [
+    edit === "create"
+      ? h("p", {}, "Apply:")
+      : h("p", {}, `In ${kind} `, placeLink(kind, name), ", at ", h("code", {}, path), action),
+    copyable(yaml.trimEnd(), "The lines that admit the call"),
+    remarks([widens && `This admits ${widens}.`], "degraded"),
+  ];
+}

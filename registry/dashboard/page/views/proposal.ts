@@ -1,0 +1,141 @@
+// The proposal of `meshctl adopt`: each Workload with its ports and callers, the evidence for them, the steps so far, and the same as YAML.
+
+import type {
+  ProposalPage,
+  ProposedPort,
+  ProposedWorkload,
+} from "../../../../agent/api/operator/proposal.ts";
+import type { StepView } from "../../../../agent/api/session/adoption.ts";
+import { h } from "../ui/dom.ts";
+import { loadedView, nothing, type ViewKind } from "../ui/view.ts";
+
+const ASK_AGAIN_MS = 3_000;
+const CALLERS_SHOWN_MAX = 20;
+
+export const PROPOSAL: ViewKind = {
+  path: "proposal",
+  title: "Proposal",
+  about: "The Workloads and policies that meshctl adopt derives from the observed traffic.",
+  open(closed) {
+    const body = h("div");
+    let shown = "";
+    const show = (page: ProposalPage): HTMLElement[] => {
+      const text = `${page.adopted.join()} ${page.yaml}`;
+      // An unchanged proposal keeps the reader's selection.
+      if (text !== shown)
+        body.replaceChildren(...(page.observed.length === 0 ? nothingYet() : parts(page)));
+      shown = text;
+      return [h("ul", { class: "plain steps" }, ...page.steps.map(stepItem)), body];
+    };
+    const url = (): string => "/dashboard/proposal";
+    const view = loadedView({ url, everyMs: ASK_AGAIN_MS, show }, closed);
+    view.element.classList.add("proposal");
+    return view;
+  },
+};
+
+const nothingYet = (): readonly HTMLElement[] => [
+  nothing(
+    "No host has sent an observation. Run this as root on each joined host:",
+    "meshctl adopt --observe",
+  ),
+];
+
+function parts({
+  observed,
+  workloads,
+  leftAlone,
+  adopted,
+  yaml,
+  warnings,
+}: ProposalPage): HTMLElement[] {
+  const watches = observed.map(({ host, from, until }) => `${host} for ${spanText(from, until)}`);
+  const cards = workloads.map((one) => card(one, adopted.includes(one.name)));
+  const rows = leftAlone.map(({ host, what, why }) =>
+    h("tr", {}, h("td", {}, host), h("td", {}, what), h("td", {}, why)),
+  );
+  return [
+    h(
+      "p",
+      { class: "lead" },
+      `Observed ${watches.join(", ")}. Callers of other times are missing, and will be refused. To apply it: `,
+      h("code", {}, "meshctl adopt --apply"),
+    ),
+    ...warnings.map((line) => h("p", { class: "state", "data-health": "degraded" }, line)),
+    h("div", { class: "cards" }, ...cards),
+    ...(rows.length === 0
+      ? []
+      : [h("h2", {}, "Left alone"), h("table", {}, h("tbody", {}, ...rows))]),
+    h("details", {}, h("summary", {}, "As YAML"), h("pre", { class: "mono" }, yaml)),
+  ];
+}
+
+function card({ name, hosts, process: owner, services }: ProposedWorkload, isAdopted: boolean) {
+  const state = h(
+    "span",
+    { class: "state", "data-health": isAdopted ? "ok" : "idle" },
+    isAdopted ? "in the mesh" : "proposed",
+  );
+  return h(
+    "article",
+    {},
+    h("span", { class: "row" }, h("strong", {}, name), state),
+    h(
+      "p",
+      { class: "problem" },
+      `${Object.entries(owner).flat().join(" ")} on ${hosts.join(", ")}`,
+    ),
+    ...services.flatMap((service) => service.ports.map((port) => portPart(service.name, port))),
+    services.length === 0 ? h("p", { class: "port" }, "It only calls other services.") : undefined,
+  );
+}
+
+function portPart(service: string, port: ProposedPort): HTMLElement {
+  const { says = "detected for each connection", callers, isOpen } = port;
+  const unit = port.protocol === "udp" ? "datagram" : "call";
+  const rows = callers
+    .slice(0, CALLERS_SHOWN_MAX)
+    .map(({ who, account, count }) =>
+      h(
+        "tr",
+        {},
+        h("td", {}, who),
+        h("td", {}, isOpen ? "" : account === undefined ? "by address" : "by identity"),
+        h("td", {}, `${count.toLocaleString("en")} ${unit}${count === 1 ? "" : "s"}`),
+      ),
+    );
+  const more = callers.length - rows.length;
+  return h(
+    "div",
+    { class: "port" },
+    h("span", { class: "row" }, h("code", {}, `${service}:${port.port}`), h("span", {}, says)),
+    h("p", { class: "problem" }, `${port.program}: ${port.why}`),
+    isOpen
+      ? h("p", { class: "state", "data-health": "degraded" }, "Open to all: many or public callers")
+      : undefined,
+    h("table", {}, h("tbody", {}, ...rows)),
+    more > 0 ? h("p", { class: "problem" }, `and ${more} more callers`) : undefined,
+  );
+}
+
+function stepItem({ title, by, phase, leftMs, notes }: StepView): HTMLElement {
+  const health = phase === "kept" ? "ok" : phase === "undone" ? "failing" : "degraded";
+  const state = leftMs === 0 ? phase : `${phase}, ${Math.ceil(leftMs / 1_000)} s left`;
+  return h(
+    "li",
+    { "data-health": health },
+    h(
+      "span",
+      { class: "row" },
+      h("span", {}, `Step by ${by}: ${title}`),
+      h("span", { class: "state" }, state),
+    ),
+    h("p", { class: "problem" }, notes.join("; ")),
+  );
+}
+
+function spanText(from: string, until: string): string {
+  const seconds = Math.round((Date.parse(until) - Date.parse(from)) / 1_000);
+  if (seconds < 120) return `${seconds} s`;
+  return seconds < 7_200 ? `${Math.round(seconds / 60)} min` : `${Math.round(seconds / 3_600)} h`;
+}

@@ -1,0 +1,155 @@
+// Refused calls: those of the last hour, and one of them (`id`) with the edit that would admit it.
+import type {
+  RefusalPage,
+  RefusalRow,
+  RefusalsPage,
+  RefusedCall,
+} from "../../../../agent/api/session/recordings.ts";
+import { addressOf, go, link } from "../ui/address.ts";
+import { facts, gapNotes, note, steady, timeCell, timeText, twoLines } from "../ui/call-parts.ts";
+import { type Child, h } from "../ui/dom.ts";
+import { withCode } from "../ui/parts.ts";
+import { Table } from "../ui/table.ts";
+import { loadedView, type ViewKind } from "../ui/view.ts";
+
+const ASK_AGAIN_MS = 5_000;
+
+export const REFUSED: ViewKind = {
+  path: "refused",
+  title: "Refused",
+  about: "Calls that agents refused in the last hour, why, and the line that would admit them.",
+  open(closed) {
+    const [table, head] = [refusalTable(), steady()];
+    const show = (page: RefusalsPage | RefusalPage): Child[] =>
+      "rows" in page ? [head(coverageOf(page)), table.show(page.rows)] : [head(detailOf(page))];
+    const url = (params: URLSearchParams): string =>
+      params.has("id")
+        ? `/dashboard/refusal?id=${encodeURIComponent(params.get("id") ?? "")}`
+        : "/dashboard/refusals";
+    return loadedView({ url, everyMs: ASK_AGAIN_MS, controls: finder(), show }, closed);
+  },
+};
+
+function finder(): HTMLElement {
+  const name = "Decision id";
+  const input = h("input", { type: "search", "aria-label": name, placeholder: name });
+  const button = h("button", { class: "quiet-button" }, "Open");
+  const hint = h("span", { class: "notes" }, "from x-ironmesh-decision, or from a log");
+  const form = h("form", { class: "tools" }, input, button, hint);
+  form.addEventListener("submit", (event) => {
+    event.preventDefault();
+    go(addressOf("refused", { id: input.value.trim() }));
+  });
+  return form;
+}
+
+type Refusal = Omit<RefusalRow, "role">;
+
+/** `NAMESPACE/ACCOUNT`, or what is known instead. */
+function callerText({ identity, call }: Refusal): string {
+  if (identity !== undefined) return identity.replace(/^.*?\/ns\/([^/]+)\/sa\//, "$1/");
+  return call?.fromAddress ? `${call.fromAddress} (no identity)` : "no identity";
+}
+
+const targetText = ({ workload, call }: Refusal): string =>
+  `${workload ?? (call?.toAddress || "no workload")}${call?.port ? `:${call.port}` : ""}`;
+
+const callText = ({ method, path }: RefusedCall): string =>
+  method === undefined ? "connection" : `${method} ${path}`;
+
+function actionOf({ call, cause, role }: RefusalRow): Child {
+  if (call === undefined) return h("span", { class: "notes" }, `Details need the role ${role}`);
+  const isPolicy = cause === "authorization" || cause === "peer_authentication";
+  return link(addressOf("refused", { id: call.id }), isPolicy ? "What would admit it" : "Details");
+}
+
+const refusalTable = () =>
+  new Table<RefusalRow>({
+    caption: "Refused calls",
+    empty: "The hosts that answered refused nothing in the last hour.",
+    keyOf: (row) =>
+      row.call?.id ?? JSON.stringify([row.identity, row.workload, row.service, row.reason]),
+    textOf: (row) =>
+      [
+        callerText(row),
+        targetText(row),
+        row.service,
+        row.reason,
+        row.call && callText(row.call),
+      ].join(" "),
+    columns: [
+      { title: "Caller", cell: callerText, sortBy: callerText },
+      {
+        title: "Called",
+        cell: (row) =>
+          twoLines(targetText(row), row.call && h("span", { class: "mono" }, callText(row.call))),
+        sortBy: targetText,
+      },
+      { title: "Refused by", cell: (row) => twoLines(row.reason, actionOf(row)) },
+      {
+        title: "Times",
+        isNumeric: true,
+        cell: ({ times }) => times.toLocaleString("en"),
+        sortBy: ({ times }) => times,
+      },
+      { title: "Last", cell: (row) => timeCell(row.lastAtMs), sortBy: (row) => row.lastAtMs },
+    ],
+  });
+
+function coverageOf({ hosts, hostsAnswered, gaps, isCut, missing }: RefusalsPage): HTMLElement {
+  const cut = isCut ? " The list is cut: it has the newest calls of each caller and reason." : "";
+  const text = `${hostsAnswered} of ${hosts} hosts answered.${cut}`;
+  return h(
+    "div",
+    { class: "subject" },
+    hostsAnswered < hosts ? note(text) : h("p", { class: "notes" }, text),
+    ...gapNotes(gaps),
+    ...missing.map((one) => note(one)),
+  );
+}
+
+function detailOf(page: RefusalPage): HTMLElement {
+  const { call, identity, service, reason, times, lastAtMs, now, edits, notes } = page;
+  const state = h(
+    "span",
+    { class: "state", "data-health": now?.isAdmitted ? "ok" : "degraded" },
+    now?.isAdmitted ? "admitted now" : "refused",
+  );
+  return h(
+    "section",
+    { class: "subject" },
+    h("h2", {}, `${callerText(page)} → ${targetText(page)} `, state),
+    facts({
+      Call: h("span", { class: "mono" }, callText(call)),
+      Caller: `${identity ?? "no verified identity"}${call.fromAddress && `, from ${call.fromAddress}`}`,
+      Service: service,
+      "Refused by": reason,
+      When: `${times > 1 ? `${times} times, last ` : ""}${timeText(lastAtMs)}, on host ${call.host}`,
+      Now: now?.reason,
+      "Clause by clause": h("code", {}, `meshctl explain ${call.id}`),
+    }),
+    edits.length === 0 ? undefined : h("h2", {}, "What would admit it"),
+    edits.length === 0
+      ? undefined
+      : h(
+          "p",
+          { class: "notes" },
+          "The caller chose this request. Admit it only if you expect it.",
+        ),
+    ...edits.map(editOf),
+    ...notes.map((text) => h("p", { class: "notes" }, ...withCode(`Note: ${text}.`))),
+  );
+}
+
+function editOf({ kind, name, edit, path, yaml, widens }: RefusalPage["edits"][number]) {
+  const verb = edit === "add" ? "add to" : "set";
+  return h(
+    "div",
+    { class: "admit" },
+    edit === "create"
+      ? h("p", {}, "Apply this resource:")
+      : h("p", {}, `In ${kind} `, h("strong", {}, name), `, ${verb} `, h("code", {}, path), ":"),
+    h("pre", { class: "mono", tabindex: 0 }, yaml),
+    widens === undefined ? undefined : note(`This also admits ${widens}.`),
+  );
+}

@@ -1,0 +1,218 @@
+// Requests, errors and latency over time, and every service in a table.
+// Parameters of the address: `service` (its host), `range` (hour or day), `from` and `to` (seconds since the epoch).
+
+import type { SeriesView } from "../../../../agent/api/operator/series.ts";
+import type { LiveView, NodeView } from "../../../../agent/api/session/edges.ts";
+import { addressOf, addressWith, go, link } from "../ui/address.ts";
+import { Chart, type ChartShape, clockText, type Span, timesOf } from "../ui/chart.ts";
+import { choice } from "../ui/choice.ts";
+import { h, setText } from "../ui/dom.ts";
+import { HEALTH_WORDS, msText, rateText, refusedText, successText, TROUBLE } from "../ui/format.ts";
+import { type Column, Table } from "../ui/table.ts";
+import { loadedView, type View, type ViewKind } from "../ui/view.ts";
+
+export const TRAFFIC: ViewKind = {
+  path: "traffic",
+  title: "Traffic",
+  about: "Requests, errors and latency of the last day. Drag across a chart to zoom in.",
+  open: (closed) => new Traffic(closed),
+};
+
+const ASK_AGAIN_MS = 30_000;
+const WHOLE = { from: undefined, to: undefined };
+const rounded = (value: number): string => `${Number(value.toPrecision(3))}`;
+const DASH = [5, 3];
+
+const CHARTS: readonly ChartShape[] = [
+  {
+    title: "Requests",
+    lines: [
+      { measure: "requestsPerSecond", label: "requests", colour: "--accent" },
+      { measure: "connectionsPerSecond", label: "connections", colour: "--muted", dash: DASH },
+    ],
+    text: (value) => `${rounded(value)}/s`,
+    topMin: 1,
+  },
+  {
+    title: "Errors",
+    lines: [
+      { measure: "failedRatio", label: "failed", colour: "--bad" },
+      { measure: "refusedRatio", label: "refused", colour: "--warn", dash: DASH },
+    ],
+    text: (value) => `${Number((value * 100).toPrecision(2))} %`,
+    topMin: 0.01,
+  },
+  {
+    title: "Latency",
+    lines: [
+      { measure: "p50Ms", label: "p50", colour: "--ok" },
+      { measure: "p95Ms", label: "p95", colour: "--accent" },
+      { measure: "p99Ms", label: "p99", colour: "--muted", dash: [2, 2] },
+    ],
+    text: (ms) => (ms === 0 ? "0 ms" : msText(ms)),
+    topMin: 1,
+  },
+];
+
+class Traffic implements View {
+  readonly element: HTMLElement;
+  readonly #loaded: ReturnType<typeof loadedView>;
+  readonly #charts: readonly Chart[];
+  readonly #grid: HTMLElement;
+  readonly #range = choice("range", "Range", { day: "Last day", hour: "Last hour" }, WHOLE);
+  readonly #subject = h("strong", { class: "subject" });
+  readonly #links = h("span", { class: "tools" });
+  readonly #kept = h("p", { class: "notes kept" });
+  readonly #partial = h("p", { class: "caution" });
+  readonly #values = valueTable();
+  readonly #details = h("details", {}, h("summary", {}, "The charts as a table"));
+  readonly #services = serviceTable();
+  #service: string | undefined;
+
+  constructor(closed: AbortSignal) {
+    const zoom = ([from, to]: Span): void =>
+      go(addressWith({ from: `${Math.floor(from)}`, to: `${Math.ceil(to)}` }), "replace");
+    this.#charts = CHARTS.map((shape) => new Chart(shape, zoom, closed));
+    this.#grid = h("div", { class: "charts" }, ...this.#charts.map(({ element }) => element));
+    this.#details.append(this.#values.element);
+    const url = (params: URLSearchParams): string => {
+      const range = params.get("range") === "hour" ? "hour" : "day";
+      return `/dashboard/series?${new URLSearchParams({ range, service: params.get("service") ?? "" })}`;
+    };
+    const controls = h("div", { class: "tools" }, this.#subject, this.#links, this.#range.element);
+    this.#loaded = loadedView<SeriesView>(
+      { url, controls, everyMs: ASK_AGAIN_MS, show: (data, params) => this.#show(data, params) },
+      closed,
+    );
+    const services = [h("h2", {}, "Services now"), this.#services.element];
+    this.element = h("div", { class: "traffic" }, this.#loaded.element, ...services);
+  }
+
+  showParams(params: URLSearchParams): void {
+    const service = params.get("service") ?? "";
+    if (service !== (this.#service ?? service)) this.#subject.scrollIntoView({ block: "center" });
+    this.#service = service;
+    setText(this.#subject, service || "All services");
+    this.#range.show(params);
+    this.#links.replaceChildren(
+      ...(params.has("from") ? [link(addressWith(WHOLE), "Zoom out")] : []),
+      ...(service === ""
+        ? []
+        : [
+            link(addressOf("", { node: `service/${service}` }), "In the graph"),
+            link(addressWith({ service: undefined }), "All services"),
+          ]),
+    );
+    this.#loaded.showParams(params);
+  }
+
+  showLive({ graph, mesh }: LiveView): void {
+    const services = graph.nodes.filter(({ id }) => id.startsWith("service/"));
+    this.#services.show(services.sort((a, b) => TROUBLE[a.health] - TROUBLE[b.health]));
+    const missing = [
+      mesh.connected < mesh.hosts &&
+        `${mesh.connected} of ${mesh.hosts} hosts report now. Only their reports count.`,
+      ...(graph.notes.missing ?? []),
+      graph.notes.omitted > 0 && `${graph.notes.omitted} calls exceeded the limits of edges.`,
+    ];
+    setText(this.#partial, missing.filter(Boolean).join(" "));
+  }
+
+  #show(series: SeriesView, params: URLSearchParams): HTMLElement[] {
+    const times = timesOf(series);
+    const [first = 0, last = 1] = [times[0], times.at(-1)];
+    const [from, to] = [Number(params.get("from")), Number(params.get("to"))];
+    const isZoomed = from < to && from < last && to > first;
+    // A young server's few steps get the whole width.
+    const known = Math.min(Math.max(first, series.sinceMs / 1_000), last - series.stepMs / 100);
+    const span: Span = isZoomed ? [Math.max(from, first), Math.min(to, last)] : [known, last];
+    for (const chart of this.#charts) chart.show(series, span);
+    const steps = times.map((at, i) => ({ at, i, series }));
+    const isShown = ({ at, i }: Step): boolean =>
+      at >= span[0] && at <= span[1] && series.values.requestsPerSecond[i] !== null;
+    this.#values.show(steps.filter(isShown).reverse());
+    const isOutside = params.has("from") && !isZoomed;
+    setText(this.#kept, keptText(series, isOutside));
+    return [this.#partial, this.#grid, this.#kept, this.#details];
+  }
+}
+
+function keptText(series: SeriesView, isOutside: boolean): string {
+  const { isKept, sinceMs, fromMs, stepMs, values, partial } = series;
+  if (!isKept)
+    return "The server has no room for the series of this service. It counts for the mesh.";
+  const zone = new Intl.DateTimeFormat("en").resolvedOptions().timeZone;
+  return [
+    isOutside && "The times of this link are outside the range that the server keeps.",
+    values.requestsPerSecond.every((value) => value === null) &&
+      `The first point appears within ${(2 * stepMs) / 60_000} min.`,
+    `One point is ${stepMs / 60_000} min. Times are in ${zone}.`,
+    partial &&
+      `Another config server's traffic is missing from ${partial.minutes} min, last at ${clockText(partial.lastAtMs / 1_000)}.`,
+    sinceMs > fromMs &&
+      `This server began to count at ${clockText(sinceMs / 1_000)} and keeps nothing older.`,
+  ]
+    .filter(Boolean)
+    .join(" ");
+}
+
+interface Step {
+  readonly at: number;
+  readonly i: number;
+  readonly series: SeriesView;
+}
+
+function valueTable(): Table<Step> {
+  const columns = CHARTS.flatMap(({ lines, text }) =>
+    lines.map(({ measure, label }): Column<Step> => {
+      const of = ({ series, i }: Step): number => series.values[measure][i] ?? -1;
+      const cell = (step: Step): string => (of(step) < 0 ? "–" : text(of(step)));
+      return { title: label, cell, sortBy: of, isNumeric: true };
+    }),
+  );
+  return new Table<Step>({
+    caption: "Values of the charts",
+    columns: [{ title: "At", cell: ({ at }) => clockText(at) }, ...columns],
+    keyOf: ({ at }) => `${at}`,
+    empty: "No step is complete yet.",
+    prefix: "steps-",
+  });
+}
+
+function serviceTable(): Table<NodeView> {
+  const figure = (
+    title: string,
+    text: (figures: NodeView["figures"]) => string,
+    name: keyof NodeView["figures"],
+  ): Column<NodeView> => ({
+    title,
+    cell: ({ figures, health }) => (health === "idle" ? "–" : text(figures)),
+    sortBy: ({ figures }) => figures[name] ?? -1,
+    isNumeric: true,
+  });
+  return new Table<NodeView>({
+    caption: "Services",
+    columns: [
+      {
+        title: "Service",
+        cell: ({ id, name }) => link(addressWith({ service: id.slice("service/".length) }), name),
+        sortBy: ({ name }) => name,
+      },
+      { title: "Namespace", cell: (row) => row.namespace, sortBy: (row) => row.namespace },
+      {
+        title: "Health",
+        cell: ({ health }) =>
+          h("span", { class: "state", "data-health": health }, HEALTH_WORDS[health]),
+        sortBy: ({ health }) => TROUBLE[health],
+      },
+      figure("Rate", rateText, "requestsPerSecond"),
+      figure("Success", successText, "successRatio"),
+      figure("Refused", refusedText, "refusedRatio"),
+      figure("p95", ({ p95Ms }) => msText(p95Ms), "p95Ms"),
+    ],
+    keyOf: ({ id }) => id,
+    textOf: ({ id }) => id.slice("service/".length),
+    healthOf: ({ health }) => health,
+    empty: "No service is declared yet.",
+  });
+}

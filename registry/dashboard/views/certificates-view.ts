@@ -1,0 +1,169 @@
+// All certificates that this server can know of, by expiry. It reads its own and the gateways' from their text, and believes each agent
+// about the certificates of that agent's grant.
+import { X509Certificate } from "node:crypto";
+import type {
+  CertificateRow,
+  CertificatesPage,
+  Expiry,
+} from "../../../agent/api/operator/page-views.ts";
+import { hostIdentity } from "../../../agent/api/schema/spiffe.ts";
+import { ENDS_SOON_MS } from "../../../agent/api/session/credentials.ts";
+import type { Clock } from "../../../agent/base/clock.ts";
+import { type Issuer, isGranted } from "../../ca/issuer.ts";
+import type { CredentialRoutesDeps } from "../../http/routes/credentials.ts";
+import type { OtherServers } from "../../peers/other-servers.ts";
+import type { Hub } from "../../push/hub.ts";
+import type { HostRecord, MeshState } from "../../store/store.ts";
+import type { AgentReports, Reported } from "./agent-reports.ts";
+import { meshReports } from "./host-share.ts";
+
+/** Renewal is due after 50 to 60 % of a lifetime. A certificate with less than this share left has missed it. */
+const OVERDUE_SHARE = 0.3;
+/** A new root needs every host to join again, so the warning comes early. */
+const ROOT_SOON_MS = 180 * 86_400_000;
+/** Certificates of hosts and workloads in one answer. */
+const LEAVES_MAX = 10_000;
+
+export interface CertificatesDeps extends Pick<CredentialRoutesDeps, "store" | "secrets"> {
+  readonly hub: Hub;
+  readonly issuer: Issuer;
+  readonly reports: AgentReports;
+  readonly others: OtherServers;
+  readonly clock: Clock;
+  /** The certificate that this server presents now. */
+  serverCertificate(): { readonly name: string; readonly notAfterMs: number };
+}
+
+function expiryOf(
+  notAfterMs: number,
+  nowMs: number,
+  late: "overdue" | "soon",
+  withinMs: number,
+): Expiry {
+  const leftMs = notAfterMs - nowMs;
+  return { notAfterMs, state: leftMs <= 0 ? "expired" : leftMs < withinMs ? late : "valid" };
+}
+
+const leafExpiry = (notAfterMs: number, { issuer, clock }: CertificatesDeps): Expiry =>
+  expiryOf(notAfterMs, clock.wallMs(), "overdue", issuer.leafLifetimeMs * OVERDUE_SHARE);
+
+export async function certificatesPage(deps: CertificatesDeps): Promise<CertificatesPage> {
+  const [{ reports, missing }, state] = [await meshReports(deps), await deps.store.state()];
+  const byExpiry = (a: Expiry, b: Expiry): number => a.notAfterMs - b.notAfterMs;
+  const leaves = state.hosts
+    .flatMap((host) => certificatesOfHost(host, reports.get(host.name), deps))
+    .sort(byExpiry);
+  const silent = state.hosts.filter(({ name }) => reports.get(name)?.ok !== true).length;
+  const gaps = [
+    ...missing,
+    silent > 0 &&
+      `No report from ${silent} of ${state.hosts.length} hosts: their workloads' certificates are not listed.`,
+    leaves.length > LEAVES_MAX &&
+      `${leaves.length - LEAVES_MAX} certificates of hosts and workloads expire later and are not listed.`,
+    deps.hub.hasPeers &&
+      "Each of the other config servers lists its own server and intermediate certificates.",
+    "Certificates that a gateway reads from files on its host are not listed.",
+  ];
+  const all = [...ownRows(deps), ...gatewayRows(state, deps), ...leaves.slice(0, LEAVES_MAX)];
+  return {
+    nowMs: deps.clock.wallMs(),
+    certificates: all.sort(byExpiry),
+    gaps: gaps.filter((gap) => gap !== false),
+  };
+}
+
+/** The certificates that the host reports in use. Without a report: the last one that this server issued to the host or saw it present. */
+export function certificatesOfHost(
+  host: HostRecord,
+  reported: Reported | undefined,
+  deps: CertificatesDeps,
+): CertificateRow[] {
+  const { trustDomain } = deps.issuer;
+  const own = hostIdentity(trustDomain, host.name);
+  const held = new Map(
+    reported?.ok ? reported.value.certificates.map((one) => [one.identity, one.notAfterMs]) : [],
+  );
+  const isReported = held.has(own);
+  const seenMs = deps.hub.certificateExpiryOf(host.name);
+  if (!isReported && seenMs !== undefined) held.set(own, seenMs);
+  return [...held]
+    .filter(([identity]) => isGranted(identity, host, trustDomain))
+    .map(([identity, notAfterMs]) => {
+      const expiry = leafExpiry(notAfterMs, deps);
+      const advice =
+        expiry.state === "valid" ? "The agent renews it." : "Run `meshctl check` on the host.";
+      return {
+        ...expiry,
+        ...{ kind: identity === own ? "host" : "workload", name: identity, host: host.name },
+        note: identity === own && !isReported ? `As this server last saw it. ${advice}` : advice,
+      };
+    });
+}
+
+function ownRows(deps: CertificatesDeps): CertificateRow[] {
+  const { issuer, clock } = deps;
+  const nowMs = clock.wallMs();
+  const read = (pem: string) => {
+    const { subject, validFrom, validTo } = new X509Certificate(pem);
+    const notAfterMs = Date.parse(validTo);
+    return {
+      name: subject.replaceAll("\n", ", "),
+      notAfterMs,
+      lifetimeMs: notAfterMs - Date.parse(validFrom),
+    };
+  };
+  const { name, notAfterMs, lifetimeMs } = read(issuer.intermediatePem);
+  const server = deps.serverCertificate();
+  const note = "The config server renews it, and logs a failure.";
+  return [
+    ...issuer.trustBundle.map(read).map(
+      (root): CertificateRow => ({
+        ...{ kind: "root", name: root.name, note: "It is not renewed." },
+        ...expiryOf(root.notAfterMs, nowMs, "soon", ROOT_SOON_MS),
+      }),
+    ),
+    {
+      kind: "intermediate",
+      name,
+      note,
+      ...expiryOf(notAfterMs, nowMs, "overdue", lifetimeMs * OVERDUE_SHARE),
+    },
+    { kind: "server", name: server.name, note, ...leafExpiry(server.notAfterMs, deps) },
+  ];
+}
+
+function gatewayRows(state: MeshState, { secrets, clock }: CertificatesDeps): CertificateRow[] {
+  const nowMs = clock.wallMs();
+  const authorities = secrets.firstAuthorities(state.secrets);
+  const rows: CertificateRow[] = [];
+  for (const { name, certificate, order, hosts } of secrets.views(state, nowMs)) {
+    const add = (what: string, expiry: Expiry, note: string): void => {
+      const use = hosts.length === 0 ? "No host uses it. " : "";
+      rows.push({ kind: "gateway", name: `${name}: ${what}`, ...expiry, note: use + note });
+    };
+    const addManual = (what: string, notAfterMs: number): void =>
+      add(
+        what,
+        expiryOf(notAfterMs, nowMs, "soon", ENDS_SOON_MS),
+        `\`meshctl secret create ${name}\` replaces it.`,
+      );
+    const authority = authorities.get(name);
+    if (authority !== undefined) addManual(`authority ${authority.subject}`, authority.notAfterMs);
+    if (certificate === undefined) continue;
+    const { names, notAfterMs } = certificate;
+    if (order === undefined) addManual(names.join(", "), notAfterMs);
+    else if (order.problem === undefined)
+      add(
+        names.join(", "),
+        expiryOf(notAfterMs, nowMs, "overdue", 0),
+        "The config server renews it by ACME.",
+      );
+    else
+      add(
+        names.join(", "),
+        expiryOf(notAfterMs, nowMs, "overdue", Infinity),
+        `The ACME order failed: ${order.problem}`,
+      );
+  }
+  return rows;
+}

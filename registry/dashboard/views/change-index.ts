@@ -1,0 +1,85 @@
+// The audit's sentences by version, in memory. The first view reads the whole audit, and later ones only the newer versions, because
+// the whole audit takes about 65 requests to Consul, and more if it has long records.
+import type { ChangeRow } from "../../../agent/api/operator/page-views.ts";
+import { isRoutine } from "../../store/routine-records.ts";
+import { type AuditRecord, type Store, StoreUnavailable } from "../../store/store.ts";
+
+/** Of operators, and as many of hosts and sources, so that churn evicts no operator's change. */
+const LINES_MAX = 10_000;
+const LINE_CHARS_MAX = 400;
+/** After more new versions than this, one read of the whole audit is cheaper. */
+const STEP_VERSIONS_MAX = 500;
+
+export interface IndexedChange extends Omit<ChangeRow, "lineCount"> {
+  /** No operator made it. */
+  readonly isRoutine: boolean;
+}
+
+export interface ChangeList {
+  /** Newest first, with all of their lines. */
+  readonly changes: readonly IndexedChange[];
+  /** Why the newest changes may be missing. */
+  readonly problem?: string | undefined;
+}
+
+export class ChangeIndex {
+  readonly #store: Pick<Store, "position" | "audit" | "auditAfter">;
+  #changes: readonly IndexedChange[] = [];
+  #read = { epoch: -1, version: 0 };
+  #turn: Promise<unknown> = Promise.resolve();
+
+  constructor(store: Pick<Store, "position" | "audit" | "auditAfter">) {
+    this.#store = store;
+  }
+
+  /** While the store is away it returns the changes that it has, with a `problem`. */
+  async read(): Promise<ChangeList> {
+    const updated = this.#turn.then(() => this.#update());
+    this.#turn = updated.catch(() => undefined); // Its caller gets the error.
+    try {
+      await updated;
+      return { changes: this.#changes };
+    } catch (cause) {
+      if (!(cause instanceof StoreUnavailable)) throw cause;
+      const problem = `The audit cannot be read after version ${this.#read.version}: ${cause.message}`;
+      return { changes: this.#changes, problem };
+    }
+  }
+
+  async #update(): Promise<void> {
+    const [now, last] = [await this.#store.position(), this.#read];
+    const behind = now.epoch === last.epoch ? now.version - last.version : Infinity;
+    if (behind === 0) return;
+    const isStep = behind > 0 && behind <= STEP_VERSIONS_MAX;
+    const records = isStep
+      ? (await this.#store.auditAfter(last.version, behind)).records
+      : (await this.#store.audit(3 * LINES_MAX)).toReversed();
+    const fresh = changesOf(records.filter(({ version }) => version <= now.version)).reverse();
+    const lines = new Map<boolean, number>();
+    this.#changes = [...fresh, ...(isStep ? this.#changes : [])].filter((one) => {
+      const before = lines.get(one.isRoutine) ?? 0;
+      lines.set(one.isRoutine, before + one.lines.length);
+      return before < LINES_MAX;
+    });
+    this.#read = now;
+  }
+}
+
+/** `records`: oldest first. */
+function changesOf(records: readonly AuditRecord[]): IndexedChange[] {
+  return [...Map.groupBy(records, ({ version }) => version)].map(([version, all]) => {
+    const { who, atMs } = all[0] as AuditRecord;
+    // A copy, because a substring would keep the whole stored record in memory.
+    const lines = all.map(({ what }) => Buffer.from(what.slice(0, LINE_CHARS_MAX)).toString());
+    return { version, who, atMs, lines, isRoutine: isRoutine({ who, what: lines }) };
+  });
+}
+
+const SHOWN_LINES_MAX = 3;
+
+/** `first`: the lines to show, of which the row has the first few. */
+export const changeRow = (change: IndexedChange, first = change.lines): ChangeRow => ({
+  ...{ version: change.version, who: change.who, atMs: change.atMs },
+  lines: first.slice(0, SHOWN_LINES_MAX),
+  lineCount: change.lines.length,
+});

@@ -1,0 +1,143 @@
+// Recent changes for the dashboard: the audit by version, and one version with its diffs and the command that undoes it.
+import type {
+  ChangePage,
+  ChangesPage,
+  ResourceDiff,
+} from "../../../agent/api/operator/page-views.ts";
+import { titleOf } from "../../../agent/api/resource.ts";
+import type { Clock } from "../../../agent/base/clock.ts";
+import { lineDiff } from "../../../agent/base/line-diff.ts";
+import {
+  type KeptChange,
+  readChange,
+  revealsSecrets,
+  type Sealing,
+  standingOf,
+} from "../../changes/undo-log.ts";
+import type { Edit } from "../../model/edits.ts";
+import { resourceNameOf } from "../../model/resource-reach.ts";
+import type { AuditRecord, MeshState, Store } from "../../store/store.ts";
+import { type ChangeIndex, changeRow } from "./change-index.ts";
+import { comparableText } from "./resource-text.ts";
+
+const PAGE_CHANGES = 50;
+/** Diffs of one change, and other lines of its audit. */
+const SHOWN_MAX = 50;
+/** Bounds the time for the diffs of one change. Later resources show the audit's fields. */
+const DIFFED_CHARS_MAX = 200_000;
+const DIFF_LINES_MAX = 500;
+const DIFF_LINE_CHARS_MAX = 1_000;
+
+export interface ChangesDeps {
+  readonly store: Store;
+  readonly vault: Sealing;
+  readonly changes: ChangeIndex;
+  readonly clock: Clock;
+}
+
+export interface ChangesQuestion {
+  /** Part of a line or of the author's name, in any case. */
+  readonly text: string;
+  /** Only older versions. Pages by version do not shift when new changes arrive. */
+  readonly before: number;
+  /** Also the changes of hosts, sources and the server. */
+  readonly isAll: boolean;
+}
+
+export async function changesPage(
+  { text, before, isAll }: ChangesQuestion,
+  deps: ChangesDeps,
+): Promise<ChangesPage> {
+  const { changes: all, problem } = await deps.changes.read();
+  const wanted = text.toLowerCase();
+  const has = (line: string): boolean => line.toLowerCase().includes(wanted);
+  const found = all
+    .values()
+    .filter((one) => one.version < before && (isAll || !one.isRoutine))
+    .filter(({ who, lines }) => has(who) || lines.some(has))
+    .take(PAGE_CHANGES + 1)
+    .toArray();
+  return {
+    ...{ nowMs: deps.clock.wallMs(), problem, oldestVersion: all.at(-1)?.version },
+    changes: found
+      .slice(0, PAGE_CHANGES)
+      .map((one) => changeRow(one, has(one.who) ? one.lines : one.lines.filter(has))),
+    hasOlder: found.length > PAGE_CHANGES,
+  };
+}
+
+/** Undefined: the audit has no such version. Rejects if the store is away. */
+export async function changePage(
+  version: number,
+  deps: ChangesDeps,
+): Promise<ChangePage | undefined> {
+  const change = await readChange(version, deps);
+  if (change === undefined) return undefined;
+  const { who, atMs } = change.records[0] as AuditRecord;
+  let chars = 0;
+  const edits = change.edits.slice(0, SHOWN_MAX).filter(({ before, after }, i) => {
+    chars += JSON.stringify([before, after]).length;
+    return i === 0 || chars <= DIFFED_CHARS_MAX;
+  });
+  const diffed = new Set(edits.map(({ subject }) => titleOf(subject)));
+  const others = change.records.filter(({ what }) => !diffed.has(what.replace(RESOURCE_LINE, "")));
+  return {
+    ...{ nowMs: deps.clock.wallMs(), version, who, atMs },
+    diffs: edits.map(diffOf),
+    records: others.slice(0, SHOWN_MAX).map(({ what, changes = [] }) => ({ what, changes })),
+    omitted: Math.max(0, others.length - SHOWN_MAX),
+    ...undoOf(change, await deps.store.state()),
+  };
+}
+
+/** As editLines() begins them. */
+const RESOURCE_LINE = /^(?:apply|delete) (?=[A-Z])/;
+
+function diffOf({ before, after, subject }: Edit): ResourceDiff {
+  const lines = lineDiff(comparableText(before), comparableText(after, before));
+  return {
+    ...resourceNameOf(subject),
+    action: before === undefined ? "created" : after === undefined ? "deleted" : "changed",
+    lines: lines
+      .slice(0, DIFF_LINES_MAX)
+      .map((line) =>
+        line.length > DIFF_LINE_CHARS_MAX ? `${line.slice(0, DIFF_LINE_CHARS_MAX)} (cut)` : line,
+      ),
+    omittedLines: Math.max(0, lines.length - DIFF_LINES_MAX),
+  };
+}
+
+const NEEDS_ADMIN =
+  "It restores hidden values, so it needs the role `admin`. The author of the change may also run it within an hour.";
+
+function undoOf(change: KeptChange, state: MeshState): Pick<ChangePage, "undo" | "notes"> {
+  const { id, edits, records } = change;
+  if (edits.length === 0) {
+    const reason = records.some(({ what }) => RESOURCE_LINE.test(what))
+      ? "The server has not kept the resources of this change: it is too large or too old, or an older server made it. Apply your earlier files."
+      : "`meshctl undo` restores resources, and this change wrote none.";
+    return { notes: [reason] };
+  }
+  const { pending, conflicts } = standingOf(edits, state);
+  if (conflicts.length > 0) {
+    const later = conflicts
+      .slice(0, SHOWN_MAX)
+      .map(({ document, reason }) => `${document} ${reason}.`);
+    return { notes: [...later, "Undo the later changes first, the newest first."] };
+  }
+  if (pending.length === 0)
+    return { notes: ["The resources are as they were before this change."] };
+  const created = pending.filter(({ before }) => before === undefined).length;
+  const effects = Object.entries({ deletes: created, restores: pending.length - created })
+    .filter(([, count]) => count > 0)
+    .map(([verb, count]) => `${verb} ${count} ${count === 1 ? "resource" : "resources"}`);
+  const notes = [
+    `It ${effects.join(" and ")}, and changes nothing else. Add \`--dry-run\` to check it first.`,
+    // Asked for no operator, because the note is the same for every reader.
+    ...(revealsSecrets(change, "", Number.POSITIVE_INFINITY) ? [NEEDS_ADMIN] : []),
+    ...(pending.some(({ before }) => before?.kind === "Rollout")
+      ? ["A restored Rollout starts again at its first step."]
+      : []),
+  ];
+  return { undo: `meshctl undo ${id}`, notes };
+}

@@ -1,0 +1,98 @@
+// One server's share of the hosts, as it travels to another server: what only the server with a host's session knows (record 94).
+import * as z from "zod";
+import { err, ok } from "../../../agent/base/result.ts";
+import { hostStatuses, type OperatorRoutesDeps } from "../../http/routes/operators.ts";
+import {
+  AGENTS_WITHIN_MS,
+  fitting,
+  lacking,
+  type OtherServers,
+} from "../../peers/other-servers.ts";
+import { NACK_REASON_CHARS_MAX, NACK_REASONS_MAX } from "../../push/agent-messages.ts";
+import { hostReport } from "../../push/report-message.ts";
+import { hostName, SHARED_HOSTS_MAX } from "../../traffic/traffic-share.ts";
+import type { AgentReports, Reported } from "./agent-reports.ts";
+
+const ERROR_CHARS_MAX = 1_024;
+
+const time = z.number().min(0).max(1e15);
+const version = z.int().nonnegative();
+const seenAt = z.strictObject({ address: z.string().max(64), sinceMs: time });
+const reasons = z.array(z.string().max(NACK_REASON_CHARS_MAX)).max(NACK_REASONS_MAX + 1);
+
+const sharedHost = z.strictObject({
+  name: hostName,
+  sinceMs: time,
+  status: z.strictObject({
+    agentVersion: z.string().max(64).optional(),
+    ackedVersion: version.optional(),
+    nack: z.strictObject({ version, reasons }).optional(),
+    copies: z.array(seenAt).max(16).optional(),
+    restless: seenAt.optional(),
+  }),
+  /** A text says why there is no report. */
+  report: z.union([hostReport, z.string().max(ERROR_CHARS_MAX)]),
+});
+const hostShare = z.strictObject({
+  hosts: z.array(sharedHost).max(SHARED_HOSTS_MAX),
+  isCut: z.boolean(),
+});
+export const hostsQuestion = z.strictObject({ only: hostName.optional() });
+
+export type SharedStatus = z.infer<typeof sharedHost>["status"];
+
+export interface MeshReports {
+  /** Of the hosts that are connected to this server or to one that answered. */
+  readonly reports: ReadonlyMap<string, Reported>;
+  readonly remote: ReadonlyMap<string, z.infer<typeof sharedHost>>;
+  readonly missing: readonly string[];
+}
+
+/** A host may have two sessions for some seconds after a move. This server's own counts, or else the newest. */
+export async function meshReports(
+  deps: { readonly reports: Pick<AgentReports, "read">; readonly others: OtherServers },
+  only?: string,
+): Promise<MeshReports> {
+  const [own, { shares, missing }] = await Promise.all([
+    deps.reports.read(only),
+    deps.others.ask({ topic: "hosts", body: { only }, schema: hostShare }),
+  ]);
+  const hosts = shares
+    .flatMap(({ share }) => share.hosts)
+    .filter(({ name }) => !own.has(name))
+    .sort((a, b) => a.sinceMs - b.sinceMs);
+  const reports = new Map(own);
+  for (const { name, report } of hosts)
+    reports.set(name, typeof report === "string" ? err(report) : ok(report));
+  const cut = shares.filter(({ share }) => share.isCut);
+  return {
+    reports,
+    remote: new Map(hosts.map((one) => [one.name, one])),
+    missing: [...missing, ...cut.map(({ url }) => lacking(url, "not all of its hosts fit"))],
+  };
+}
+
+export async function hostShareOf(
+  deps: Pick<OperatorRoutesDeps, "hub" | "restless" | "members"> & {
+    readonly reports: AgentReports;
+  },
+  only: string | undefined,
+) {
+  const reports = await deps.reports.read(only, AGENTS_WITHIN_MS);
+  const { latest } = deps.hub;
+  const records = (latest?.hosts ?? []).filter(({ name }) => reports.has(name));
+  const since = new Map(deps.hub.statuses().map((one) => [one.host, one.since]));
+  const statuses = hostStatuses({ epoch: latest?.position.epoch ?? 0, hosts: records }, deps);
+  const all = statuses.flatMap(({ name, isConnected, ...status }) => {
+    const reported = reports.get(name);
+    if (!isConnected || reported === undefined) return [];
+    const { agentVersion, ackedVersion, nack, copies, restless } = status;
+    return {
+      ...{ name, sinceMs: since.get(name) ?? 0 },
+      status: { agentVersion, ackedVersion, nack, copies, restless },
+      report: reported.ok ? reported.value : reported.error.slice(0, ERROR_CHARS_MAX),
+    };
+  });
+  const hosts = fitting(all);
+  return { hosts, isCut: hosts.length < all.length };
+}

@@ -1,0 +1,185 @@
+// Hosts for the dashboard: the facts of `meshctl status` and `meshctl host list`, each agent's own report, and its traffic.
+
+import type { HostStatus } from "../../../agent/api/operator/operator-api.ts";
+import type {
+  CertificateRow,
+  HostPage,
+  HostRow,
+  HostsPage,
+} from "../../../agent/api/operator/page-views.ts";
+import type { HostReport } from "../../../agent/api/session/host-report.ts";
+import { workloadsByHost } from "../../http/routes/hosts.ts";
+import { hostStatuses, type OperatorRoutesDeps } from "../../http/routes/operators.ts";
+import { withoutUrlSecrets } from "../../model/redact.ts";
+import type { HostRecord, MeshState } from "../../store/store.ts";
+import {
+  FIELD,
+  FIELDS,
+  MINUTE_MS,
+  type SummedEdge,
+  type Window,
+} from "../../traffic/edge-record.ts";
+import type { Reported } from "./agent-reports.ts";
+import { type CertificatesDeps, certificatesOfHost } from "./certificates-view.ts";
+import { type MeshReports, meshReports, type SharedStatus } from "./host-share.ts";
+
+/** The list has only a host's worst problem, cut to this length. */
+const LISTED_CHARS_MAX = 200;
+
+export interface HostsDeps
+  extends CertificatesDeps,
+    Pick<OperatorRoutesDeps, "traffic" | "members" | "restless"> {
+  /** Hosts with a session at another server. It may reject. */
+  seenByOthers(): Promise<Iterable<string>>;
+}
+
+export async function hostsPage(deps: HostsDeps): Promise<HostsPage> {
+  const [heard, state] = [await heardOf(deps), await deps.store.state()];
+  const hosts = (await rowsOf(state, state.hosts, heard, deps)).map((row) => ({
+    ...row,
+    problems: row.problems.slice(0, 1).map((text) => text.slice(0, LISTED_CHARS_MAX)),
+  }));
+  return { nowMs: deps.clock.wallMs(), version: state.version, hosts, missing: heard.missing };
+}
+
+/** Undefined: the mesh has no such host. */
+export async function hostPage(name: string, deps: HostsDeps): Promise<HostPage | undefined> {
+  const isMember = (await deps.store.state()).hosts.some((host) => host.name === name);
+  if (!isMember) return undefined;
+  const [heard, state] = [await heardOf(deps, name), await deps.store.state()];
+  const record = state.hosts.find((host) => host.name === name);
+  const [host] = record ? await rowsOf(state, [record], heard, deps) : [];
+  if (record === undefined || host === undefined) return undefined;
+  const { joinedAtMs, serviceAccounts, group } = record;
+  return {
+    ...{ nowMs: deps.clock.wallMs(), version: state.version, host, joinedAtMs, serviceAccounts },
+    group: group?.name,
+    certificates: certificatesOfHost(record, heard.reports.get(name), deps),
+    missing: heard.missing,
+  };
+}
+
+type Heard = MeshReports & { readonly calls: ReadonlyMap<string, HostRow["calls"]> };
+
+async function heardOf(deps: HostsDeps, only?: string): Promise<Heard> {
+  const [reports, traffic] = await Promise.all([
+    meshReports(deps, only),
+    deps.traffic.lastMinute(),
+  ]);
+  const missing = [...new Set([...reports.missing, ...traffic.missing])];
+  return { ...reports, missing, calls: callsByHost(traffic.records, traffic.window) };
+}
+
+async function rowsOf(
+  state: MeshState,
+  hosts: readonly HostRecord[],
+  { reports, remote, calls }: Heard,
+  deps: HostsDeps,
+): Promise<HostRow[]> {
+  // While Consul is away, those hosts count as not connected.
+  const elsewhere = new Set(deps.hub.hasPeers ? await deps.seenByOthers().catch(() => []) : []);
+  const statuses = hostStatuses({ epoch: state.epoch, hosts }, deps);
+  const since = new Map(deps.hub.statuses().map((one) => [one.host, one.since]));
+  const workloads = workloadsByHost(state);
+  return hosts.map((record, i): HostRow => {
+    const { name, addresses, labels = {} } = record;
+    const known = { name, addresses, labels, workloads: workloads.get(name) ?? [] };
+    const shared = remote.get(name);
+    const status = withShared(statuses[i] as HostStatus, shared?.status);
+    const { isConnected, agentVersion, ackedVersion: configVersion } = status;
+    if (!isConnected && elsewhere.has(name))
+      return { ...known, session: "elsewhere", health: "idle", problems: [] };
+    const reported = isConnected ? reports.get(name) : undefined;
+    const certificates = certificatesOfHost(record, reported, deps);
+    const absence = since.has(name) ? "away" : "unseen";
+    return {
+      ...{ ...known, agentVersion, configVersion, sinceMs: shared?.sinceMs ?? since.get(name) },
+      session: isConnected ? "connected" : absence,
+      calls: isConnected ? (calls.get(name) ?? { inbound: 0, outbound: 0 }) : undefined,
+      ...judged(status, reported, certificates, state.version),
+    };
+  });
+}
+
+/** The session's facts come from the other server. This server may still remember an earlier session, whose facts are dropped. */
+function withShared(status: HostStatus, shared: SharedStatus | undefined): HostStatus {
+  if (shared === undefined) return status;
+  const { nack: _, ...own } = status;
+  const { agentVersion, ackedVersion, nack, copies, restless } = shared;
+  return {
+    ...{ ...own, isConnected: true, agentVersion, ackedVersion },
+    ...(nack && { nack }),
+    ...(copies && { copies }),
+    ...(restless && { restless }),
+  };
+}
+
+function judged(
+  status: HostStatus,
+  reported: Reported | undefined,
+  certificates: readonly CertificateRow[],
+  version: number,
+): Pick<HostRow, "certificate" | "report" | "noReport" | "health" | "problems"> {
+  const report = reported?.ok ? reported.value : undefined;
+  const own = certificates.find(({ kind }) => kind === "host");
+  const late = (wanted: string, words: string): string[] =>
+    certificates.flatMap((one) =>
+      one.state === wanted ? `the certificate of ${one.name} ${words}` : [],
+    );
+  const failures = [...failuresOf(status, report), ...late("expired", "has expired")];
+  const warnings = [
+    ...late("overdue", "was not renewed in time"),
+    ...warningsOf(status, report, version),
+  ];
+  const otherwise = report === undefined ? "idle" : "ok";
+  return {
+    certificate: own && { notAfterMs: own.notAfterMs, state: own.state },
+    report: report && figuresOf(report),
+    noReport: reported?.ok === false ? reported.error : undefined,
+    health: failures.length > 0 ? "failing" : warnings.length > 0 ? "degraded" : otherwise,
+    problems: [...failures, ...warnings].map((one) => withoutUrlSecrets(one)),
+  };
+}
+
+const figuresOf = ({ problems: _, certificates: __, ...figures }: HostReport) => figures;
+
+function failuresOf(
+  { isConnected, nack, clockAheadMs }: HostStatus,
+  report?: HostReport,
+): string[] {
+  const isUnredirected = report?.redirect.isApplied === false && report.redirect.backend !== "none";
+  return [
+    !isConnected && "the agent is not connected: run `meshctl check` on the host",
+    isUnredirected && "the redirect rules are not applied: run `meshctl check` on the host",
+    nack !== undefined && `the agent refused version ${nack.version}: ${nack.reasons.join("; ")}`,
+    clockAheadMs !== undefined &&
+      `the host gets no traffic, because its clock is off by ${Math.round(clockAheadMs / 1_000)} s`,
+  ].filter((text) => text !== false);
+}
+
+function warningsOf(status: HostStatus, report: HostReport | undefined, version: number): string[] {
+  const { isConnected, ackedVersion = 0, nack, closed = [], copies = [], restless } = status;
+  const isBehind = isConnected && nack === undefined && ackedVersion < version;
+  return [
+    ...(report?.problems ?? []).map((text) => `the agent reports: ${text}`),
+    ...closed.map(
+      ({ document }) => `the agent cannot enforce all of ${document} and refuses more: upgrade it`,
+    ),
+    ...copies.map(({ address }) => `a copy of this machine at ${address} is refused`),
+    ...(restless ? [`the host keeps changing its address, last to ${restless.address}`] : []),
+    ...(isBehind ? [`the agent has not acknowledged version ${version} yet`] : []),
+  ];
+}
+
+function callsByHost(records: readonly SummedEdge[], window: Window): Heard["calls"] {
+  const calls = new Map<string, { inbound: number; outbound: number }>();
+  const sum = new Float64Array(FIELDS);
+  for (const record of records) {
+    record.sum(sum.fill(0), window);
+    const own = calls.get(record.host) ?? { inbound: 0, outbound: 0 };
+    const count = (sum[FIELD.requests] ?? 0) + (sum[FIELD.opened] ?? 0);
+    own[record.facts.reporter === "source" ? "outbound" : "inbound"] += (count * 1_000) / MINUTE_MS;
+    calls.set(record.host, own);
+  }
+  return calls;
+}

@@ -1,0 +1,111 @@
+// A recording as one operator may see it. Each call needs the role that `meshctl tap` needs for it.
+
+import { mayTap, type Role, tapperOf } from "../../../agent/api/operator/roles.ts";
+import { TRACE_URL, traceUrlOf } from "../../../agent/api/schema/trace-url.ts";
+import { UNKNOWN } from "../../../agent/api/session/edges.ts";
+import type {
+  RecordingPage,
+  RecordingSummary,
+  ShownCall,
+} from "../../../agent/api/session/recordings.ts";
+import type { MeshSettings } from "../../../agent/api/session/session.ts";
+import { reasonOf } from "../../diagnose/denial-view.ts";
+import { meshDirectory } from "../../diagnose/explain-mesh.ts";
+import { isOngoing, type Recording, type Witness } from "../../diagnose/recordings.ts";
+import { planWatch } from "../../diagnose/watch-plan.ts";
+import type { Publication } from "../../model/units.ts";
+import { flagWords } from "../../traffic/edge-figures.ts";
+
+export interface Viewing {
+  readonly roles: readonly Role[];
+  readonly latest: Publication;
+  readonly mesh: MeshSettings;
+  readonly atMs: number;
+}
+
+export function summaryOf(recording: Recording, atMs: number): RecordingSummary {
+  const { id, edge, startedAtMs, lastRedAtMs } = recording;
+  const { source, destination, protocol, health, problem } = edge;
+  return {
+    ...{ id, protocol, health, problem, startedAtMs, lastRedAtMs },
+    edge: edge.id,
+    source: nameOf(source),
+    destination: nameOf(destination),
+    isOngoing: isOngoing(recording, atMs),
+  };
+}
+
+function nameOf({ kind, name, namespace }: Recording["edge"]["source"]): string {
+  if (kind === "host") return `host ${name}`;
+  return kind === "outside" || namespace === "" ? name : `${name}.${namespace}`;
+}
+
+export function recordingPage(
+  recording: Recording,
+  viewing: Viewing,
+): Omit<RecordingPage, "missing"> {
+  const { witnesses } = recording;
+  const config = viewing.latest.facts.resources.find(({ kind }) => kind === "MeshConfig");
+  const template = config?.metadata.annotations?.[TRACE_URL];
+  const open = witnesses.filter((one) => maySee(one, viewing));
+  const closed = witnesses.filter((one) => !open.includes(one));
+  const calls = open.flatMap(({ host, facts: { reporter }, calls: kept }) =>
+    kept.map(({ agoMs: _, decision, ...call }) => ({
+      ...{ ...call, host, reporter },
+      id: `${host} ${call.id}`,
+      meaning: call.flags === "-" ? answeredBy(call, reporter) : flagWords(call.flags),
+      decision: decision && { id: decision.id, reason: reasonOf(decision) },
+    })),
+  );
+  return {
+    ...summaryOf(recording, viewing.atMs),
+    atMs: viewing.atMs,
+    // A host that moved gave its calls to two servers.
+    calls: onceEach([
+      ...new Map(calls.map((call) => [`${call.reporter} ${call.id}`, call])).values(),
+    ])
+      .map((call) => ({ ...call, traceUrl: traceUrlOf(template, call.traceId) }))
+      .sort((a, b) => b.atMs - a.atMs),
+    missingRoles: [...new Set(closed.map((one) => tapperOf(ownNamespaceOf(one))))],
+    gaps: witnesses.flatMap(({ host, error }) => (error === undefined ? [] : [{ host, error }])),
+  };
+}
+
+/** Of a call without flags. For an answer of the agent, it is Envoy's details. */
+function answeredBy({ details }: Pick<ShownCall, "details">, reporter: string): string | undefined {
+  if (details !== "via_upstream") return details;
+  return reporter === "source" ? "the called end's answer" : "the app's own answer";
+}
+
+/** `*`: a program of no workload. */
+function ownNamespaceOf({ facts }: Witness): string {
+  const { workload, namespace } = facts.reporter === "source" ? facts.source : facts.destination;
+  return workload === UNKNOWN ? "*" : namespace;
+}
+
+/** As `tap WORKLOAD`, or at a caller's host as `tap SERVICE --callers`. */
+function maySee(witness: Witness, { roles, latest, mesh }: Viewing): boolean {
+  const { reporter, service: target } = witness.facts;
+  if (mayTap(roles, ownNamespaceOf(witness))) return true;
+  if (reporter !== "source" || target === UNKNOWN) return false;
+  const request = { kind: "tap", target, side: "callers", nonce: "", rate: 1, tail: 0 } as const;
+  const plan = planWatch(request, meshDirectory(latest, mesh), latest.facts);
+  return plan.ok && plan.value.namespaces.every((one) => mayTap(roles, one));
+}
+
+/** Both ends record a call. The caller's record is left out if it only passed on the called end's answer. */
+function onceEach(calls: readonly ShownCall[]): ShownCall[] {
+  const keyOf = ({ requestId, method, path, status }: ShownCall): string =>
+    JSON.stringify([requestId, method, path, status]);
+  const called = calls.filter(({ reporter }) => reporter === "destination");
+  const keys = new Set(called.filter(({ requestId }) => requestId !== undefined).map(keyOf));
+  const isEcho = (call: ShownCall): boolean =>
+    call.reporter === "source" &&
+    call.flags === "-" &&
+    call.attempts === 1 &&
+    keys.has(keyOf(call));
+  const traces = new Map(calls.filter(isEcho).map((call) => [keyOf(call), call.traceId]));
+  return calls
+    .filter((call) => !isEcho(call))
+    .map((call) => ({ ...call, traceId: call.traceId ?? traces.get(keyOf(call)) }));
+}

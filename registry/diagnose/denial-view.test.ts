@@ -1,0 +1,109 @@
+import { beforeAll, expect, test } from "bun:test";
+import { parse } from "yaml";
+import type { DecisionRecord } from "../../agent/api/session/decisions.ts";
+import { authorizeRequest } from "../../agent/policy/authz/authorize.ts";
+import { documentOf } from "../../test/support/server/pushed-mesh.ts";
+import { identityOf, RecordedMesh, refusalOf } from "../../test/support/server/recorded-mesh.ts";
+import { refusalPage, refusalRows } from "./denial-view.ts";
+import { REFUSALS_PER_KIND_MAX, Refusals } from "./denials.ts";
+import { compiledOn } from "./find-decision.ts";
+
+let mesh: RecordedMesh;
+beforeAll(async () => {
+  mesh = await RecordedMesh.start();
+});
+
+const from = (...refs: string[]) => [
+  { source: { principals: refs.map((ref) => identityOf(ref).replace("spiffe://", "")) } },
+];
+const policy = (name: string, action: string, rules: readonly object[]) =>
+  documentOf("security.istio.io/v1/AuthorizationPolicy", `bank/${name}`, { action, rules });
+const pay = () => compiledOn("vm2", "bank/pay", mesh.latest, mesh.mesh.settings);
+const pageOf = (record: DecisionRecord) => refusalPage({ host: "vm2", record }, pay(), 0);
+
+/** All calls of a small universe that the data path's own decision admits. */
+function admitted(): string[] {
+  const { authorization = { deny: [], allow: [] } } = pay() ?? {};
+  const calls = ["shop/cart", "shop/web", "bank/cart", "plaintext"].flatMap((who) =>
+    ["GET /a", "POST /a", "GET /b", "POST /b", "POST /b/c"].flatMap((line) =>
+      [8_080, 8_081].map((port) => `${who} ${line} ${port}`),
+    ),
+  );
+  return calls.filter((call) => {
+    const [who = "", method = "", path = "", port] = call.split(" ");
+    const identity = who === "plaintext" ? undefined : identityOf(who);
+    const request = { method, path, authority: "pay", scheme: "http", header: () => undefined };
+    const to = { address: "10.0.0.2", port: Number(port) };
+    return authorizeRequest(authorization, { identity, address: "10.0.0.1" }, to, request).allowed;
+  });
+}
+
+const TO_A = [{ operation: { paths: ["/a"] } }];
+const WITH_HEADER = [{ key: "request.headers[x-team]", values: ["a"] }];
+
+test.each([
+  ["no rule", []],
+  ["a rule of another caller", [{ from: from("shop/web") }]],
+  [
+    "a rule of several callers for another path",
+    [{ from: from("shop/web", "shop/cart"), to: TO_A }],
+  ],
+  ["a rule of all callers with a condition", [{ when: WITH_HEADER }]],
+])("beside %s, the shown line admits that call and no other", async (_, rules) => {
+  await mesh.put(policy("callers", "ALLOW", rules));
+  const before = admitted();
+  const { edits, now } = pageOf(refusalOf("POST", "/b"));
+  expect(now?.isAdmitted).toBe(false);
+  expect(edits).toMatchObject([{ name: "bank/callers", edit: "add", path: "spec.rules" }]);
+  await mesh.put(policy("callers", "ALLOW", [...rules, ...parse(edits[0]?.yaml ?? "")]));
+  expect(admitted().filter((call) => !before.includes(call))).toEqual(["shop/cart POST /b 8080"]);
+  expect(admitted()).toEqual(expect.arrayContaining(before));
+  expect(pageOf(refusalOf("POST", "/b"))).toMatchObject({ now: { isAdmitted: true }, edits: [] });
+});
+
+test("a caller cannot shape the line into a pattern or a second rule", async () => {
+  await mesh.put(policy("callers", "ALLOW", []));
+  for (const path of ["/*", "/{**}"]) expect(pageOf(refusalOf("GET", path)).edits).toEqual([]);
+  const path = `/x"]],#'&a:`;
+  const [edit] = pageOf(refusalOf("GET", path)).edits;
+  expect(parse(edit?.yaml ?? "")).toMatchObject([{ to: [{ operation: { paths: [path] } }] }]);
+});
+
+test("a DENY rule gets an exception for that caller alone", async () => {
+  await mesh.put(policy("callers", "ALLOW", [{}]), policy("never", "DENY", [{ to: TO_A }]));
+  const before = admitted();
+  const { edits } = pageOf(refusalOf("GET", "/a"));
+  const edit = { name: "bank/never", path: "spec.rules[0].from", widens: expect.any(String) };
+  const yaml = edits[0]?.yaml ?? "";
+  expect(edits).toMatchObject([edit]);
+  await mesh.put(policy("never", "DENY", [{ to: TO_A, from: parse(yaml) }]));
+  const added = admitted().filter((call) => !before.includes(call));
+  expect(added).toContain("shop/cart GET /a 8080");
+  expect(added.filter((call) => !call.startsWith("shop/cart "))).toEqual([]);
+});
+
+test("an invalid token gets advice and no line", () => {
+  const page = pageOf(refusalOf("GET", "/b", { cause: "authentication", by: "Jwt is expired" }));
+  expect(page).toMatchObject({ reason: expect.stringContaining("expired"), edits: [] });
+});
+
+test("a scanner hides no other refusal, forged ones are dropped, and paths need the tap role", async () => {
+  const scans = Array.from({ length: 90 }, (_, i) =>
+    refusalOf("GET", `/scan/${i}`, { from: { address: `192.0.2.${i}` }, lastAtMs: 9e15 }),
+  );
+  const block = refusalOf("GET", "/block", { from: { address: "0.0.0.0/0" } });
+  const real = refusalOf("GET", "/real", { times: 2 });
+  mesh.answer = (host) => (host === "vm1" ? [real] : [block, ...scans, real, real]);
+  const { hub, clock } = mesh;
+  const asked = { latest: hub.latest, watch: hub.watch, connectedHosts: ["vm1", "vm2"] };
+  const gathered = new Refusals(asked, clock);
+  const [{ refusals, isCut }] = await Promise.all([gathered.read(), gathered.read()]);
+  expect([isCut, mesh.asked]).toEqual([true, ["vm1", "vm2"]]);
+  const rows = refusalRows(refusals, ["tap:bank"]);
+  expect(rows).toHaveLength(REFUSALS_PER_KIND_MAX + 1);
+  expect(rows[0]).toMatchObject({ lastAtMs: clock.wallMs(), call: { path: "/scan/0" } });
+  expect(rows.at(-1)).toMatchObject({ times: 4, call: { host: "vm2", path: "/real" } });
+  const closed = refusalRows(refusals, ["write:bank", "tap:shop"]);
+  expect(closed.map(({ role }) => role)).toEqual(["tap:bank", "tap:bank"]);
+  expect(JSON.stringify(closed)).not.toMatch(/scan|real|192\.0|-00001/);
+});

@@ -1,0 +1,85 @@
+// Refused calls as the page shows them: a list with reasons, and one refusal with the edit that would admit it.
+// The server works out the edit from its own policies, and never takes one from a host.
+import { stringify } from "yaml";
+import { mayTap, type Role, tapperOf } from "../../agent/api/operator/roles.ts";
+import type { DecisionRecord } from "../../agent/api/session/decisions.ts";
+import type { RefusalPage, RefusalRow, RefusedCall } from "../../agent/api/session/recordings.ts";
+import { refusalText } from "../../agent/policy/explain/denial-messages.ts";
+import { byPolicies } from "../../agent/policy/explain/explain-decision.ts";
+import type { LocalWorkload } from "../../agent/policy/snapshot.ts";
+import { kindOf, type Refusal, summed } from "./denials.ts";
+import { inert } from "./recall.ts";
+
+/** The namespace whose tap role shows the call. `*`: it reached no workload. */
+export const namespaceOf = ({ to }: DecisionRecord): string => to.workload?.split("/")[0] ?? "*";
+
+/** Without the tap role, each kind of refusal is one row that names no single call. */
+export function refusalRows(refusals: readonly Refusal[], roles: readonly Role[]): RefusalRow[] {
+  const isOpen = ({ record }: Refusal): boolean => mayTap(roles, namespaceOf(record));
+  const closed = refusals.filter((one) => !isOpen(one));
+  return [
+    ...refusals.filter(isOpen).map((one) => ({ ...rowOf(one), call: callOf(one) })),
+    ...[...Map.groupBy(closed, kindOf).values()].flatMap(summed).map(rowOf),
+  ].sort((a, b) => b.lastAtMs - a.lastAtMs);
+}
+
+/** `workload`: the called one, as its host would compile it now. */
+export function refusalPage(
+  refusal: Refusal,
+  workload: LocalWorkload | undefined,
+  atMs: number,
+): RefusalPage {
+  const { record } = refusal;
+  const { role: _, ...row } = rowOf(refusal);
+  const known = { ...row, atMs, call: callOf(refusal), edits: [] };
+  if (record.cause === "connection" || record.cause === "authentication")
+    return { ...known, notes: [refusalText(record.by).next ?? []].flat() };
+  const now = workload && byPolicies(record, workload, true);
+  if (now === undefined) return { ...known, notes: ["the workload or its port is gone"] };
+  if (now.verdict === "allowed" && now.steps.some(({ outcome }) => outcome === "unknown"))
+    return { ...known, notes: ["the decision depends on a value that the agent did not keep"] };
+  return {
+    ...known,
+    now: { isAdmitted: now.verdict === "allowed", reason: now.reason },
+    edits: now.admit.map(({ value, ...edit }) => ({
+      ...edit,
+      yaml: stringify(edit.edit === "add" ? [value] : value, { lineWidth: 0 }),
+    })),
+    notes: now.notes,
+  };
+}
+
+/** What refused the call at that time. */
+export function reasonOf({ cause, by, version }: DecisionRecord): string {
+  const then = `in version ${version}`;
+  const reasons = {
+    authorization: `AuthorizationPolicy ${by}, ${then}`,
+    peer_authentication: `PeerAuthentication is STRICT ${then}, and the caller used plaintext`,
+    rate_limit: `RateLimit ${by} was exhausted`,
+    concurrency: `ConcurrencyLimit ${by} was exhausted`,
+    authentication: refusalText(by).reason,
+    connection: refusalText(by).reason,
+  };
+  return inert(reasons[cause]);
+}
+
+function rowOf({ record }: Refusal): RefusalRow {
+  const { from, to, cause, times, lastAtMs } = record;
+  return {
+    identity: from.identity && inert(from.identity),
+    workload: to.workload,
+    service: to.service && inert(to.service),
+    ...{ cause, times, lastAtMs },
+    reason: reasonOf(record),
+    role: tapperOf(namespaceOf(record)),
+  };
+}
+
+const callOf = ({ host, record: { id, from, to, request } }: Refusal): RefusedCall => ({
+  ...{ id, host },
+  fromAddress: from.address,
+  toAddress: inert(to.address),
+  port: to.port,
+  method: request && inert(request.method),
+  path: request && inert(request.path),
+});

@@ -1,0 +1,139 @@
+// The refusals of all hosts, for the page (record 93). Hosts are asked only while a page asks, and all pages share one round.
+import type { DecisionRecord } from "../../agent/api/session/decisions.ts";
+import { type HostGap, RECALL_LINES_MAX } from "../../agent/api/session/recordings.ts";
+import type { Clock, Timers } from "../../agent/base/clock.ts";
+import { interleave } from "../../agent/base/interleave.ts";
+import { err, type Result } from "../../agent/base/result.ts";
+import type { Hub } from "../push/hub.ts";
+import { type Asked, recallRefusals } from "./recall.ts";
+
+const WITHIN_MS = 3_600_000;
+/** Of all hosts in one round. Each host gets an equal share, and at least LINES_PER_HOST_MIN. */
+const LINES_MAX = 4_000;
+const LINES_PER_HOST_MIN = 4;
+export const REFUSALS_MAX = 200;
+/** Different requests of one kind. A scanner's paths would otherwise fill the list. */
+export const REFUSALS_PER_KIND_MAX = 5;
+/** A round is reused for this long, and for longer in a large mesh. */
+const FRESH_MS = 2_000;
+const FRESH_MS_PER_HOST = 20;
+export const GAPS_MAX = 5;
+
+export interface Refusal {
+  readonly host: string;
+  /** The newest of the equal ones, with `times` of all. */
+  readonly record: DecisionRecord;
+}
+
+export interface Round {
+  /** Newest first. */
+  readonly refusals: readonly Refusal[];
+  readonly isCut: boolean;
+  readonly hostsAnswered: number;
+  readonly gaps: readonly HostGap[];
+}
+
+/** The same for refusals of one caller by one target for one reason. Callers without an identity count as one. */
+export const kindOf = ({ record: { cause, by, from, to } }: Refusal): string =>
+  JSON.stringify([cause, by, from.identity, to.workload, to.service]);
+
+const callOf = ({ record: { from, to, request } }: Refusal): string =>
+  JSON.stringify([from.identity ?? from.address, to.port, request?.method, request?.path]);
+
+type Answer = Result<DecisionRecord[], string>;
+
+interface Asking {
+  readonly linesMax: number;
+  /** By host. Filled in as the agents answer. */
+  readonly answers: ReadonlyMap<string, Answer>;
+}
+
+export class Refusals {
+  readonly #hub: Asked & Pick<Hub, "connectedHosts">;
+  readonly #clock: Clock;
+  #round: (Asking & { readonly whole: Promise<Round> }) | undefined;
+  #freshUntilMs = 0;
+  /** Of the last round. */
+  last: readonly Refusal[] = [];
+
+  constructor(hub: Asked & Pick<Hub, "connectedHosts">, clock: Clock) {
+    this.#hub = hub;
+    this.#clock = clock;
+  }
+
+  read(): Promise<Round> {
+    return this.#current().whole;
+  }
+
+  /** As read(), but an agent that needs longer becomes a gap. */
+  async readWithin(withinMs: number, timers: Timers): Promise<Round> {
+    const round = this.#current();
+    const late = Promise.withResolvers<undefined>();
+    const timer = timers.after(withinMs, () => late.resolve(undefined));
+    const whole = await Promise.race([round.whole, late.promise]).finally(() => timer.cancel());
+    return whole ?? this.#roundOf(round);
+  }
+
+  #current(): Asking & { readonly whole: Promise<Round> } {
+    const nowMs = this.#clock.nowMs();
+    if (this.#round !== undefined && nowMs < this.#freshUntilMs) return this.#round;
+    const hosts = this.#hub.connectedHosts;
+    this.#freshUntilMs = nowMs + FRESH_MS + hosts.length * FRESH_MS_PER_HOST;
+    const share = Math.max(LINES_PER_HOST_MIN, Math.floor(LINES_MAX / hosts.length));
+    const linesMax = Math.min(RECALL_LINES_MAX, share);
+    const answers = new Map<string, Answer>();
+    const asked = hosts.map(async (host) => {
+      answers.set(host, err("its agent has not answered yet"));
+      answers.set(host, await recallRefusals(this.#hub, host, { withinMs: WITHIN_MS, linesMax }));
+    });
+    const whole = Promise.all(asked).then(() => this.#roundOf({ linesMax, answers }));
+    this.#round = { linesMax, answers, whole };
+    return this.#round;
+  }
+
+  #roundOf({ linesMax, answers }: Asking): Round {
+    const wallMs = this.#clock.wallMs();
+    const byHost = [...answers].map(([host, answer]) =>
+      (answer.ok ? answer.value : []).map((record) => ({
+        host,
+        record: { ...record, lastAtMs: Math.max(0, Math.min(record.lastAtMs, wallMs)) },
+      })),
+    );
+    const { refusals, isCut } = mergedRound(byHost);
+    this.last = refusals;
+    const gaps = [...answers].flatMap(([host, answer]) =>
+      answer.ok ? [] : [{ host, error: answer.error }],
+    );
+    return {
+      refusals: this.last,
+      isCut: isCut || byHost.some(({ length }) => length >= linesMax),
+      hostsAnswered: answers.size - gaps.length,
+      gaps: gaps.slice(0, GAPS_MAX),
+    };
+  }
+}
+
+/** Sums equal refusals, and gives each host and each kind a fair share of the list. */
+export function mergedRound(
+  byHost: readonly (readonly Refusal[])[],
+): Pick<Round, "refusals" | "isCut"> {
+  const kinds = [...Map.groupBy(interleave(byHost), kindOf).values()].map((kind) =>
+    [...Map.groupBy(kind, callOf).values()].flatMap(summed).sort(byNewest),
+  );
+  const shares = kinds.map((kind) => kind.slice(0, REFUSALS_PER_KIND_MAX));
+  const refusals = interleave(shares).slice(0, REFUSALS_MAX).sort(byNewest);
+  return { refusals, isCut: refusals.length < kinds.flat().length };
+}
+
+const byNewest = (a: Refusal, b: Refusal): number => b.record.lastAtMs - a.record.lastAtMs;
+
+/** The newest one, with the count of all. */
+export function summed(equal: readonly Refusal[]): Refusal[] {
+  const sum = equal.reduce((before, { record }) => before + record.times, 0);
+  // Another server rejects an answer with an unsafe integer.
+  const times = Math.min(sum, Number.MAX_SAFE_INTEGER);
+  return equal
+    .toSorted(byNewest)
+    .slice(0, 1)
+    .map(({ host, record }) => ({ host, record: { ...record, times } }));
+}

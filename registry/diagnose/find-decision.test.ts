@@ -1,0 +1,217 @@
+// From an operator's question to the host that made the decision and back, over real sessions.
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import type {
+  AuditResponse,
+  MeshStatus,
+  OperatorResponse,
+} from "../../agent/api/operator/operator-api.ts";
+import {
+  type DecisionAnswer,
+  hostTag,
+  SPEAKS_DECISIONS,
+} from "../../agent/api/session/decisions.ts";
+import { SILENT_LOG } from "../../agent/base/log.ts";
+import { DecisionBook } from "../../agent/observe/logs/denial-log.ts";
+import type { Authorization } from "../../agent/policy/authorization-rules.ts";
+import { explainDecision } from "../../agent/policy/explain/explain-decision.ts";
+import { eventually } from "../../test/support/hosts/hosts.ts";
+import { serverWorkload, snapshot } from "../../test/support/mesh/mesh-fixture.ts";
+import { ask } from "../../test/support/server/config-server-client.ts";
+import { documentOf } from "../../test/support/server/pushed-mesh.ts";
+import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
+import type { Position } from "../store/store.ts";
+
+let mesh: ReportingMesh;
+const decision = (id: string) => mesh.ask<DecisionAnswer>("GET", `/v1/decisions/${id}`);
+const idOf = (host: string): string => `${hostTag(host)}-0a1b2-c`;
+
+const NOBODY: Authorization = { deny: [], allow: [{ policy: "default/told", rules: [] }] };
+
+/** As the agent of `web`'s host would answer that ran these policies. */
+function answerOf(host: string, position: Position, authorization = NOBODY): DecisionAnswer {
+  const workload = serverWorkload({ name: "web", authorization });
+  const book = new DecisionBook({ nonce: 1, hashSeed: 1 }, { wallMs: () => 1, log: SILENT_LOG });
+  book.follow(host, position);
+  const id = book.note({
+    cause: "authorization",
+    by: "default/told",
+    caller: { identity: "spiffe://mesh.test/ns/default/sa/client", address: "10.0.0.1" },
+    workload,
+    service: "web.default.mesh",
+    destination: { address: "10.0.0.1", port: 20_000 },
+    request: {
+      method: "GET",
+      path: "/a",
+      authority: "web",
+      scheme: "http",
+      header: () => undefined,
+    },
+  });
+  const found = book.find(id);
+  if (found === undefined) throw new Error("gone");
+  const record = { ...found.record, id: idOf(host) };
+  return explainDecision(
+    { record, workload: { ...workload, ports: webPorts } },
+    snapshot(host, { ...position, workloads: [] }),
+  );
+}
+const webPorts = serverWorkload().ports.map((port) => ({ ...port, appPort: 20_000 }));
+
+/** Asks the server, and answers in the host's place. */
+async function told(answer: DecisionAnswer) {
+  const asked = decision(idOf("vm1"));
+  const { turn } = await mesh.question("vm1");
+  mesh.agent("vm1").say({ type: "decision", turn, answer });
+  return (await asked).body;
+}
+
+const position = async (): Promise<Position> => {
+  const { epoch, version } = (await mesh.ask<Position>("GET", "/v1/status")).body;
+  return { epoch, version };
+};
+
+beforeAll(async () => {
+  mesh = await ReportingMesh.start();
+  await mesh.declare("vm1", "web");
+  await mesh.declare("vm2", "shop");
+  await mesh.joinAs("vm1", "10.0.0.1", { speaks: [SPEAKS_DECISIONS] }, "web");
+  // The first reading makes a version for the audit. It comes early, so that vm1 runs the newest number in the tests.
+  await told(answerOf("vm1", await position()));
+  await mesh.apply([
+    {
+      apiVersion: "security.istio.io/v1",
+      kind: "AuthorizationPolicy",
+      metadata: { name: "real", namespace: "default" },
+      spec: {},
+    },
+  ]);
+  await mesh.join("vm2", "10.0.0.2", "shop");
+});
+afterAll(() => mesh.close());
+
+test("the host that made it is asked, under its certified name, and what policies say of it is the server's own word", async () => {
+  const answer = answerOf("vm1", await position());
+  expect(answer.explanation?.admit).toHaveLength(1);
+  const body = await told({ ...answer, host: "somebody-else" });
+  expect(body).toMatchObject({ host: "vm1", record: { by: "default/told" } });
+  expect(body.explanation?.steps.map(({ name }) => name)).toEqual([undefined, "default/real"]);
+  expect(body.explanation?.admit).toMatchObject([{ name: "default/real" }]);
+  expect(JSON.stringify(body.explanation)).not.toContain("default/told");
+});
+
+test("a host cannot make the server offer a block of addresses", async () => {
+  const answer = answerOf("vm1", await position());
+  const offered = async (address: string) => {
+    const body = await told({ ...answer, record: { ...answer.record, from: { address } } });
+    return JSON.stringify(body.explanation?.admit);
+  };
+  expect(await offered("192.0.2.1")).toContain('"ipBlocks":["192.0.2.1"]');
+  for (const block of ["0.0.0.0/0", "::/0"]) expect(await offered(block)).toBe("[]");
+});
+
+test("of an older version the host explains what held, and offers no edit; the server says what holds now", async () => {
+  const { epoch, version } = await position();
+  const body = await told(answerOf("vm1", { epoch, version: version - 1 }));
+  expect(body.explanation).toMatchObject({ verdict: "denied", admit: [] });
+  expect(body.explanation?.steps.at(-1)?.name).toBe("default/told");
+  expect(body.now).toMatchObject({ verdict: "denied", admit: [{ name: "default/real" }] });
+});
+
+test("a change that did not concern the host does not make its decision an older one", async () => {
+  const untilCurrent = () =>
+    eventually("vm1 is current", async () => {
+      const { version, hosts } = (await mesh.ask<MeshStatus>("GET", "/v1/status")).body;
+      return hosts.find(({ name }) => name === "vm1")?.ackedVersion === version;
+    });
+  await untilCurrent();
+  const answer = answerOf("vm1", await position());
+  await mesh.apply([documentOf("security.istio.io/v1/AuthorizationPolicy", "elsewhere/none", {})]);
+  await untilCurrent();
+  const body = await told(answer);
+  expect(body.explanation?.admit).toMatchObject([{ name: "default/real" }]);
+  expect(body.now).toBeUndefined();
+});
+
+test("of a workload that is not its own a host is told to offer nothing", async () => {
+  const answer = answerOf("vm1", await position());
+  const { to } = answer.record;
+  const record = { ...answer.record, to: { ...to, workload: "default/shop" } };
+  const advice = { reason: "run `x`", next: "run `y`" };
+  const body = await told({ ...answer, ...advice, record });
+  expect(body.explanation?.admit).toEqual([]);
+  expect(body.now).toBeUndefined();
+  expect([body.reason, body.next]).toEqual(["its agent says: run `x`", undefined]);
+});
+
+test("an answer for another decision is none", async () => {
+  const answer = answerOf("vm1", await position());
+  const asked = decision(idOf("vm1"));
+  const { turn } = await mesh.question("vm1");
+  const record = { ...answer.record, id: `${answer.record.id}d` };
+  mesh.agent("vm1").say({ type: "decision", turn, answer: { ...answer, record } });
+  expect((await asked).body.error.next).toContain("for another decision");
+});
+
+test("a decision that is gone is told in the host's words, and as its words", async () => {
+  const asked = decision(idOf("vm1"));
+  const { turn } = await mesh.question("vm1");
+  mesh.agent("vm1").say({ type: "decision", turn, error: "gone: ask anew" });
+  expect(await asked).toMatchObject({
+    status: 404,
+    body: { error: { code: "unknown_decision", next: "its agent says: gone: ask anew" } },
+  });
+});
+
+test("no id, nobody's id, and a host that cannot be asked say what to do", async () => {
+  expect((await decision("nonsense")).body.error.code).toBe("invalid_id");
+  expect((await decision("000000-0a1b2-c")).body.error.message).toContain("no host of this mesh");
+  expect((await decision(idOf("vm2"))).body.error.next).toContain("upgrade it");
+});
+
+test("only operators may ask", async () => {
+  const path = `/v1/decisions/${idOf("vm1")}`;
+  expect((await ask(mesh.registry, "GET", path)).status).toBe(401);
+  expect((await ask(mesh.registry, "GET", path, undefined, { operator: "x" })).status).toBe(401);
+});
+
+test("a decision needs the tap role of the called namespace, and the audit names its reader once", async () => {
+  const answer = answerOf("vm1", await position());
+  const operator = async (name: string, ...roles: string[]) => {
+    const { token } = (await mesh.ask<OperatorResponse>("POST", "/v1/operators", { name, roles }))
+      .body;
+    return async (record = answer.record) => {
+      const path = `/v1/decisions/${idOf("vm1")}`;
+      const asked = ask(mesh.registry, "GET", path, undefined, { operator: token });
+      const { turn } = await mesh.question("vm1");
+      mesh.agent("vm1").say({ type: "decision", turn, answer: { ...answer, record } });
+      const { status, body } = await asked;
+      return [status, JSON.stringify(body).includes('"/a"')];
+    };
+  };
+  const rita = await operator("rita", "read");
+  const otto = await operator("otto", "write:default", "tap:other");
+  const tara = await operator("tara", "tap:default");
+  for (const refused of [rita, otto]) expect(await refused()).toEqual([403, false]);
+  const ofNoWorkload = { ...answer.record, to: { address: "10.0.0.1", port: 1 } };
+  expect(await tara(ofNoWorkload)).toEqual([403, false]);
+  for (let i = 0; i < 2; i++) expect(await tara()).toEqual([200, true]);
+  const { records } = (await mesh.ask<AuditResponse>("GET", "/v1/audit")).body;
+  expect(records.filter(({ who }) => who !== "admin")).toMatchObject([
+    { who: "tara", what: expect.stringContaining("refused calls") },
+  ]);
+});
+
+test("an answer of another form ends the session, and the question with it; then the host is away", async () => {
+  const asked = decision(idOf("vm1"));
+  const { turn } = await mesh.question("vm1");
+  mesh.agent("vm1").say({
+    type: "decision",
+    turn,
+    answer: { ...answerOf("vm1", { epoch: 1, version: 1 }), extra: 1 },
+  });
+  expect((await asked).body.error.next).toContain("session ended meanwhile");
+  expect((await decision(idOf("vm1"))).body.error).toMatchObject({
+    code: "host_away",
+    next: expect.stringContaining("ask on the host itself"),
+  });
+});

@@ -1,0 +1,174 @@
+// From a decision's id to its host, and the host's own answer.
+import * as z from "zod";
+import { type DecisionAnswer, hostTag, tagOf } from "../../agent/api/session/decisions.ts";
+import type { MeshSettings } from "../../agent/api/session/session.ts";
+import { err, ok, type Result } from "../../agent/base/result.ts";
+import { explainDecision } from "../../agent/policy/explain/explain-decision.ts";
+import type { LocalWorkload } from "../../agent/policy/snapshot.ts";
+import type { Publication } from "../model/units.ts";
+import type { OtherServers } from "../peers/other-servers.ts";
+import { decisionAnswer } from "../push/decision-message.ts";
+import type { Hub } from "../push/hub.ts";
+import type { Position } from "../store/store.ts";
+import { meshDirectory } from "./explain-mesh.ts";
+
+export interface NotFound {
+  readonly code: "invalid_id" | "unknown_decision" | "host_away";
+  readonly message: string;
+  readonly next: string;
+}
+
+export interface FindDeps {
+  readonly hub: Hub;
+  readonly mesh: MeshSettings;
+  /** They are asked for a host that has no session here. */
+  readonly others?: OtherServers;
+}
+
+/** Hosts whose names have the same tag. */
+const NAMESAKES_MAX = 8;
+const advice = z.string().max(8_192);
+const count = z.int().nonnegative();
+const decisionShare = z
+  .array(
+    z.union([
+      z.strictObject({
+        told: decisionAnswer,
+        current: z.strictObject({ epoch: count, version: count }).optional(),
+      }),
+      z.strictObject({
+        code: z.enum(["unknown_decision", "host_away"]),
+        message: advice,
+        next: advice,
+      }),
+    ]),
+  )
+  .max(NAMESAKES_MAX);
+
+export async function findDecision(
+  { hub, mesh, others }: FindDeps,
+  id: string,
+): Promise<Result<DecisionAnswer, NotFound>> {
+  if (tagOf(id) === undefined) return err(NO_ID);
+  const hosts = hostsOf(hub, id);
+  const [first] = hosts;
+  if (first === undefined) return err(NOBODY);
+  const own = await decisionShareOf(hub, id);
+  const isSettled = own.length === hosts.length || own.some((one) => "told" in one);
+  const question = { topic: "decision", body: { id }, schema: decisionShare };
+  const { shares = [], missing = [] } = (isSettled ? undefined : await others?.ask(question)) ?? {};
+  const all = [...own, ...shares.flatMap(({ share }) => share)];
+  for (const one of all)
+    if ("told" in one && one.told.record.id === id && hosts.includes(one.told.host))
+      return ok(byOwnPolicies(one.told, one.current, { hub, mesh }));
+  const absent = away(first);
+  const message = [absent.message, ...missing].join(". ");
+  return err(all.find((one) => "code" in one) ?? { ...absent, message });
+}
+
+/** What the hosts with a session here say, and the version that is current for each. The asking server works out the explanation. */
+export async function decisionShareOf(hub: Hub, id: string) {
+  const asked = hostsOf(hub, id).map(async (host) => {
+    const told = await askHost(hub, host, id);
+    if (told === undefined) return [];
+    if (!told.ok) return [told.error];
+    const number = hub.currentNumberOf(host);
+    return [
+      { told: told.value, current: number && { epoch: number.epoch, version: number.version } },
+    ];
+  });
+  return (await Promise.all(asked)).flat().slice(0, NAMESAKES_MAX);
+}
+
+const hostsOf = ({ latest }: Hub, id: string): string[] =>
+  (latest?.hosts ?? []).map(({ name }) => name).filter((name) => hostTag(name) === tagOf(id));
+
+/** Who was refused what is the host's word; what policies say of it, and above all the edit that an operator may paste, is worked out here.
+ *  Of policies that hold no more only the host knows: their explanation is its word, and offers nothing. */
+function byOwnPolicies(
+  told: DecisionAnswer,
+  current: Position | undefined,
+  { hub, mesh }: FindDeps,
+): DecisionAnswer {
+  const { latest } = hub;
+  const { record, host, explanation } = told;
+  const said = (reason: string): string => `its agent says: ${reason}`;
+  const then = explanation && {
+    ...explanation,
+    reason: said(explanation.reason),
+    admit: [],
+    notes: [],
+  };
+  const word = { ...told, reason: said(told.reason), next: undefined, now: undefined };
+  const bare = then === undefined ? word : { ...word, explanation: then };
+  if (latest === undefined) return bare;
+  const found = compiledOn(host, record.to.workload, latest, mesh);
+  if (found === undefined && record.cause !== "connection" && record.cause !== "authentication")
+    return bare;
+  const same = [latest.position, current].find(
+    (one) => record.epoch === one?.epoch && record.version === one.version,
+  );
+  const { epoch, version } = same ?? latest.position;
+  const own = explainDecision(
+    { record, workload: same && found },
+    { epoch, version, host: { name: host }, workloads: found === undefined ? [] : [found] },
+  );
+  if (own.explanation !== undefined || then === undefined) return own;
+  return { ...own, explanation: then, reason: then.reason, next: undefined };
+}
+
+/** `title`: `NAMESPACE/NAME`. Undefined: the host does not run that workload. */
+export function compiledOn(
+  host: string,
+  title: string | undefined,
+  latest: Publication,
+  mesh: MeshSettings,
+): LocalWorkload | undefined {
+  const [namespace = "", name = ""] = title?.split("/") ?? [];
+  const known = latest.facts.workload(namespace, name);
+  if (known?.hosts.has(host) !== true) return undefined;
+  return meshDirectory(latest, mesh).compiled(host, { ...known, hosts: [host] })?.workload;
+}
+
+/** Undefined: the host has no session here. */
+async function askHost(
+  hub: Hub,
+  host: string,
+  id: string,
+): Promise<Result<DecisionAnswer, NotFound> | undefined> {
+  const asked = hub.explain(host, id);
+  if (asked === undefined) return undefined;
+  if (asked === "too_old") return err(tooOld(host));
+  const found = await asked;
+  // Who answers is who the session's certificate names, whatever it says itself.
+  if (found.ok && found.value.record.id === id) return ok({ ...found.value, host });
+  return err({
+    code: "unknown_decision",
+    message: `host ${host} made that decision and cannot explain it`,
+    next: found.ok ? "its agent answered for another decision: report it" : found.error,
+  });
+}
+
+const NO_ID: NotFound = {
+  code: "invalid_id",
+  message: "that is no decision id",
+  next: "it stands in the answer's x-ironmesh-decision, and in the agent's log: 3h7k2q-0a1b2-c",
+};
+
+const NOBODY: NotFound = {
+  code: "unknown_decision",
+  message: "no host of this mesh has made that decision",
+  next: "is it of another mesh? `meshctl login` and --context choose the server",
+};
+
+const away = (host: string): NotFound => ({
+  code: "host_away",
+  message: `host ${host} made that decision, and its agent is not connected`,
+  next: `ask on the host itself: \`meshctl explain ID --agent\`; \`meshctl status\` shows since when it is away`,
+});
+
+const tooOld = (host: string): NotFound => ({
+  code: "host_away",
+  message: `host ${host} made that decision, and its agent is too old to be asked`,
+  next: "upgrade it (`meshctl upgrade` there)",
+});

@@ -1,0 +1,104 @@
+// Asks an agent for its last failed calls or refusals (agent/api/session/recordings.ts), and checks each line of the answer.
+// The lines are the host's own word, so they count only for its own workloads.
+import * as z from "zod";
+import { type DecisionRecord, hostTag, tagOf } from "../../agent/api/session/decisions.ts";
+import {
+  type FailedCall,
+  RECORDED_CHARS_MAX,
+  RECORDED_PATH_CHARS_MAX,
+  type Recall,
+} from "../../agent/api/session/recordings.ts";
+import { ipFamily } from "../../agent/base/net/ip-text.ts";
+import { err, ok, type Result } from "../../agent/base/result.ts";
+import { NO_FACTS } from "../model/mesh-index.ts";
+import { decisionRecord } from "../push/decision-message.ts";
+import type { Hub } from "../push/hub.ts";
+
+export type Asked = Pick<Hub, "watch" | "latest">;
+
+/** Control and format characters, such as those that reverse the text, become visible. */
+export const inert = (text: string): string => text.replace(/[\p{Cc}\p{Cf}]/gu, "\uFFFD");
+
+const text = z.string().max(RECORDED_CHARS_MAX).transform(inert);
+const count = z.int().nonnegative();
+
+export const failedCall = z.strictObject({
+  id: text,
+  agoMs: count,
+  protocol: z.enum(["http", "tcp", "udp"]),
+  method: text.optional(),
+  path: z.string().max(RECORDED_PATH_CHARS_MAX).transform(inert).optional(),
+  status: count.max(999),
+  grpcStatus: text.optional(),
+  flags: z.string().regex(/^[A-Z,-]{1,32}$/),
+  details: text.optional(),
+  transportFailure: text.optional(),
+  durationMs: count,
+  attempts: count.optional(),
+  route: text.optional(),
+  endpoint: text.optional(),
+  requestId: text.optional(),
+  traceId: z
+    .string()
+    .regex(/^[0-9a-f]{32}$/)
+    .optional(),
+  decision: decisionRecord.optional(),
+});
+
+/** The error says why the host gave no answer. Malformed lines are left out. */
+export async function recallFailures(
+  hub: Asked,
+  host: string,
+  recall: Omit<Recall, "kind">,
+): Promise<Result<FailedCall[], string>> {
+  const calls = await ask(hub, host, { ...recall, kind: "failures" }, failedCall);
+  if (!calls.ok) return calls;
+  const recent = calls.value.filter(({ agoMs }) => agoMs <= recall.withinMs);
+  return ok(recent.filter(({ decision }) => !decision || isOwnDecision(hub, host, decision)));
+}
+
+/** As recallFailures(). */
+export async function recallRefusals(
+  hub: Asked,
+  host: string,
+  recall: Omit<Recall, "kind" | "edge">,
+): Promise<Result<DecisionRecord[], string>> {
+  const records = await ask(hub, host, { ...recall, kind: "refusals", edge: "" }, decisionRecord);
+  return records.ok ? ok(records.value.filter((one) => isOwnDecision(hub, host, one))) : records;
+}
+
+async function ask<T>(
+  hub: Asked,
+  host: string,
+  recall: Recall,
+  schema: z.ZodType<T>,
+): Promise<Result<T[], string>> {
+  const answer = await hub.watch(host, recall);
+  if (answer === undefined) return err("its agent has no session with this server");
+  if (!answer.ok) return err(inert(answer.error));
+  const parse = (line: string): T[] => {
+    try {
+      const parsed = schema.safeParse(JSON.parse(line));
+      return parsed.success ? [parsed.data] : [];
+    } catch {
+      return []; // not JSON
+    }
+  };
+  return ok(answer.value.lines.slice(0, recall.linesMax).flatMap(parse));
+}
+
+/** Operators paste the caller and the request into a policy. So an address must be no block, and the texts must be bytes of a head. */
+export function isOwnDecision(
+  { latest }: Pick<Hub, "latest">,
+  host: string,
+  { id, from, to, request }: DecisionRecord,
+): boolean {
+  const [namespace = "", name = ""] = to.workload?.split("/") ?? [];
+  const known = (latest?.facts ?? NO_FACTS).workload(namespace, name);
+  return (
+    tagOf(id) === hostTag(host) &&
+    (to.workload === undefined || known?.hosts.has(host) === true) &&
+    (from.address === "" || ipFamily(from.address) !== 0) &&
+    /^[!-~\x80-\xff]*$/.test([from.identity, request?.method, request?.path].join(""))
+  );
+}

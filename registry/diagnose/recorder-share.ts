@@ -1,0 +1,191 @@
+// Recordings and refusals of all config servers (record 94). Other servers send them whole, and the reader's server applies the roles.
+import * as z from "zod";
+import { withoutParameters } from "../../agent/api/session/recordings.ts";
+import { fitting, type OtherServers } from "../peers/other-servers.ts";
+import { decisionRecord } from "../push/decision-message.ts";
+import { edgeFacts, hostName, SHARED_HOSTS_MAX } from "../traffic/traffic-share.ts";
+import { GAPS_MAX, mergedRound, REFUSALS_MAX, type Refusal, type Round } from "./denials.ts";
+import { type Asked, failedCall, inert, isOwnDecision } from "./recall.ts";
+import {
+  ENDS_AFTER_MS,
+  FIRST_CALLS,
+  HOSTS_PER_END_MAX,
+  LAST_CALLS,
+  RECORDINGS_MAX,
+  type Recording,
+  type Recordings,
+} from "./recordings.ts";
+
+const TEXT_CHARS_MAX = 4_096;
+const text = z.string().max(TEXT_CHARS_MAX).transform(inert);
+const time = z.number().min(0).max(1e15);
+const clamped = (atMs: number): number => Math.max(0, Math.min(atMs, 1e15));
+const edgeId = z.string().max(3_000);
+const node = z.strictObject({
+  ...{ id: text, name: text, namespace: text },
+  kind: z.enum(["service", "workload", "host", "outside"]),
+});
+
+const recording = z.strictObject({
+  id: z.string().regex(/^[0-9a-f]{16}$/),
+  edge: z.strictObject({
+    ...{ id: edgeId, source: node, destination: node, problem: text, severity: z.number() },
+    protocol: edgeFacts.shape.protocol,
+    health: z.enum(["failing", "degraded"]),
+  }),
+  startedAtMs: time,
+  lastRedAtMs: time,
+  witnesses: z
+    .array(
+      z
+        .strictObject({
+          ...{ host: hostName, facts: edgeFacts, error: text.optional() },
+          calls: z.array(failedCall.extend({ atMs: time })).max(FIRST_CALLS + LAST_CALLS),
+        })
+        .transform((one) => ({ ...one, error: one.error, askedAtMs: 0, isDue: false })),
+    )
+    .max(2 * HOSTS_PER_END_MAX),
+});
+const recordingShare = z.strictObject({
+  recordings: z.array(recording).max(RECORDINGS_MAX),
+  isFull: z.boolean(),
+});
+/** With `edge`: its recordings and their calls. Without: all recordings, and no calls. */
+export const recordingsQuestion = z.strictObject({ edge: edgeId.optional() });
+
+const refusal = z.strictObject({
+  host: hostName,
+  record: decisionRecord.extend({ lastAtMs: z.number().transform(clamped) }),
+});
+const roundShare = z.strictObject({
+  refusals: z.array(refusal).max(REFUSALS_MAX),
+  isCut: z.boolean(),
+  hostsAnswered: z.int().min(0).max(SHARED_HOSTS_MAX),
+  gaps: z.array(z.strictObject({ host: hostName, error: text })).max(GAPS_MAX),
+});
+export const refusalQuestion = z.strictObject({ id: z.string().max(64) });
+
+type Kept = Pick<Recordings, "all" | "isFull">;
+interface Deps {
+  readonly recordings: Kept;
+  readonly others: OtherServers;
+}
+
+export function recordingShareOf({ all, isFull }: Kept, edge: string | undefined) {
+  const recordings = all
+    .filter((one) => one.edge.id === (edge ?? one.edge.id))
+    .map((one) => ({
+      ...one,
+      witnesses: (edge === undefined ? [] : one.witnesses).map(({ host, facts, calls, error }) => ({
+        ...{ host, facts, calls },
+        error: error?.slice(0, TEXT_CHARS_MAX),
+      })),
+    }));
+  return { recordings: fitting(recordings.reverse()), isFull };
+}
+
+export function roundShareOf({ refusals: all, isCut, hostsAnswered, gaps }: Round) {
+  const refusals = fitting(all);
+  return {
+    ...{ refusals, hostsAnswered, isCut: isCut || refusals.length < all.length },
+    gaps: gaps.map(({ host, error }) => ({ host, error: error.slice(0, TEXT_CHARS_MAX) })),
+  };
+}
+
+/** Oldest first. The other servers' calls are left out. */
+export async function meshRecordings({ recordings, others }: Deps) {
+  const { shares, missing } = await others.ask({
+    topic: "recordings",
+    body: {},
+    schema: recordingShare,
+  });
+  const theirs = shares.flatMap(({ share }) => share.recordings);
+  return {
+    all: joined([...recordings.all, ...theirs]),
+    isFull: recordings.isFull || shares.some(({ share }) => share.isFull),
+    answered: shares.map(({ url }) => url),
+    missing,
+  };
+}
+
+/** By the id that any server gave it, or else the newest of the edge. */
+export async function meshRecording(
+  deps: Deps,
+  id: string | undefined,
+  edgeAsked: string | undefined,
+) {
+  const isWanted = (one: Joined): boolean =>
+    one.ids.includes(id ?? "") || one.edge.id === edgeAsked;
+  const list = await meshRecordings(deps);
+  const edge = list.all.findLast(isWanted)?.edge.id;
+  if (edge === undefined) return { recording: undefined, missing: list.missing };
+  // Only the servers that answered, so that a frozen one delays the reader once.
+  const question = { topic: "recordings", body: { edge }, schema: recordingShare };
+  const { shares, missing } = await deps.others.ask(question, list.answered);
+  const all = [...deps.recordings.all, ...shares.flatMap(({ share }) => share.recordings)];
+  return { recording: joined(all).findLast(isWanted), missing: [...list.missing, ...missing] };
+}
+
+type Joined = Recording & { readonly ids: readonly string[] };
+
+/** Each server records the end of an edge that reports to it. Recordings of one edge and one period become one, under the first one's id. */
+function joined(all: readonly Recording[]): Joined[] {
+  const result: Joined[] = [];
+  const newest = new Map<string, number>();
+  for (const one of all.toSorted((a, b) => a.startedAtMs - b.startedAtMs)) {
+    const at = newest.get(one.edge.id) ?? -1;
+    const before = result[at];
+    if (before === undefined || one.startedAtMs - before.lastRedAtMs >= ENDS_AFTER_MS) {
+      newest.set(one.edge.id, result.push({ ...one, ids: [one.id] }) - 1);
+      continue;
+    }
+    result[at] = {
+      ...before,
+      ids: [...before.ids, one.id],
+      edge: one.edge.severity > before.edge.severity ? one.edge : before.edge,
+      lastRedAtMs: Math.max(before.lastRedAtMs, one.lastRedAtMs),
+      witnesses: [...before.witnesses, ...one.witnesses],
+    };
+  }
+  return result;
+}
+
+/** A host that moved may be in two rounds. The first server that lists it counts. */
+export async function meshRefusals(own: Promise<Round>, others: OtherServers, hub: Asked) {
+  const [round, { shares, missing }] = await Promise.all([
+    own,
+    others.ask({ topic: "refusals", body: {}, schema: roundShare }),
+  ]);
+  if (shares.length === 0) return { ...round, missing };
+  const theirs = shares.map(({ share }) => ({ ...share, refusals: checked(share.refusals, hub) }));
+  const rounds = [round, ...theirs];
+  const byHost = new Map<string, Refusal[]>();
+  for (const { refusals } of rounds)
+    for (const [host, list] of Map.groupBy(refusals, (one) => one.host))
+      if (!byHost.has(host)) byHost.set(host, list);
+  const { refusals, isCut } = mergedRound([...byHost.values()]);
+  const answered = rounds.reduce((sum, one) => sum + one.hostsAnswered, 0);
+  return {
+    ...{ refusals, missing, isCut: isCut || rounds.some((one) => one.isCut) },
+    hostsAnswered: Math.min(answered, hub.latest?.facts.hostCount ?? 0),
+    gaps: rounds.flatMap(({ gaps }) => gaps).slice(0, GAPS_MAX),
+  };
+}
+
+/** Asks the other servers for one refusal. */
+export async function refusalElsewhere(id: string, others: OtherServers, hub: Asked) {
+  if (!refusalQuestion.safeParse({ id }).success) return { found: undefined, missing: [] };
+  const schema = z.array(refusal).max(1);
+  const { shares, missing } = await others.ask({ topic: "refusal", body: { id }, schema });
+  const all = checked(
+    shares.flatMap(({ share }) => share),
+    hub,
+  );
+  return { found: all.find(({ record }) => record.id === id), missing };
+}
+
+/** Operators paste a refusal's texts into policies, so this server checks them as if its own agent had sent them. */
+const checked = (all: readonly Refusal[], hub: Asked): Refusal[] =>
+  all
+    .filter(({ host, record }) => isOwnDecision(hub, host, record))
+    .map(({ host, record }) => ({ host, record: withoutParameters(record) }));

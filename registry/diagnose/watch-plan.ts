@@ -1,0 +1,150 @@
+// What a watch means in one version of the mesh: the hosts to ask, the filter for each, and the namespaces whose role it needs. Pure.
+
+import { accountOf } from "../../agent/api/schema/spiffe.ts";
+import { suggest } from "../../agent/api/schema/suggest.ts";
+import type { ExplainRefusal } from "../../agent/api/session/explain.ts";
+import type { CatalogEndpoint } from "../../agent/api/session/session.ts";
+import type { Watch, WatchRequest, WatchSide } from "../../agent/api/session/watches.ts";
+import { err, ok, type Result } from "../../agent/base/result.ts";
+import { taskWorkloadOf } from "../../agent/base/task-mark.ts";
+import {
+  type Directory,
+  findCaller,
+  findTarget,
+  type KnownWorkload,
+} from "../../agent/policy/explain/directory.ts";
+import type { MeshFacts } from "../model/mesh-index.ts";
+
+export interface WatchPlan {
+  /** The target's full name. */
+  readonly target: string;
+  readonly side: WatchSide;
+  /** `*`: all. */
+  readonly namespaces: readonly string[];
+  /** By host. */
+  readonly hosts: ReadonlyMap<string, Pick<Watch, "filter" | "workloads" | "direction">>;
+  /** Probable mistakes in the filters. It searches all identities, which is too slow for each poll. */
+  warnings(): string[];
+}
+
+/** Requests hold printable ASCII only, for which JSON's strings are CEL's. */
+const quoted = (text: string | readonly string[]): string => JSON.stringify(text);
+
+export function planWatch(
+  request: WatchRequest,
+  directory: Directory,
+  facts: MeshFacts,
+): Result<WatchPlan, ExplainRefusal> {
+  const found = findTarget(directory, request.target);
+  if (!found.ok) return err(withAdvice(found.error, "name a service or a workload"));
+  const conditions = conditionsOf(request, directory);
+  if (!conditions.ok) return conditions;
+  const { service, workloads } = found.value;
+  const known = ({ namespace, name }: KnownWorkload) => facts.workload(namespace, name);
+  const nameOf = (one: KnownWorkload): string =>
+    `${one.namespace}/${taskWorkloadOf(one.name, known(one)?.labels ?? {}) ?? one.name}`;
+  const serves = service !== undefined || workloads.some((one) => known(one)?.services.length);
+  const side =
+    request.side ?? (workloads.length === 0 ? "callers" : serves ? "inbound" : "outbound");
+  const namespaces = [...new Set(workloads.map(({ namespace }) => namespace))];
+  const warnings = () => warningsOf(request, directory);
+  const plan = { target: service?.host ?? request.target, side, namespaces, warnings };
+  if (side === "callers") {
+    if (service === undefined) return err(NEEDS_SERVICE);
+    const filter = [
+      `ironmesh.direction == "outbound"`,
+      `ironmesh.service == ${quoted(service.host)}`,
+      ...conditions.value,
+    ];
+    const asked = { filter: filter.join(" && "), workloads: [], direction: "outbound" } as const;
+    // Only a service's own workloads would receive these calls anyway. A ServiceEntry must not open other namespaces' calls.
+    const isOwn =
+      workloads.length > 0 && facts.endpointsOf(service.host).every((one) => one.hasAgent);
+    const hosts = new Map(directory.hosts.map(({ name }) => [name, asked]));
+    return ok({ ...plan, namespaces: isOwn ? namespaces : ["*"], hosts });
+  }
+  if (workloads.length === 0) return err(NO_AGENT);
+  const places = workloads.flatMap((one) =>
+    [...(known(one)?.hosts ?? [])].map((host) => ({ host, name: nameOf(one) })),
+  );
+  const endpoints = Map.groupBy(facts.endpointsOf(plan.target), ({ host }) => host);
+  const hosts = [...Map.groupBy(places, ({ host }) => host)].map(([host, some]) => {
+    const names = [...new Set(some.map(({ name }) => name))];
+    const filter = [
+      `ironmesh.direction == ${quoted(side)}`,
+      `ironmesh.workload in ${quoted(names)}`,
+      ...(side === "inbound" && service
+        ? [serviceCondition(service.host, endpoints.get(host) ?? [])]
+        : []),
+      ...conditions.value,
+    ];
+    return [host, { filter: filter.join(" && "), workloads: names, direction: side }] as const;
+  });
+  return ok({ ...plan, hosts: new Map(hosts) });
+}
+
+/** The port counts too: an agent records a plaintext call under the port's first service, and a call to a discovered service under the Workload's. */
+function serviceCondition(service: string, endpoints: readonly CatalogEndpoint[]): string {
+  const ports = new Set(endpoints.flatMap((one) => one.ports.map(({ targetPort }) => targetPort)));
+  const byPort = [...ports].map((port) => ` || destination.address.endsWith(":${port}")`);
+  return `(ironmesh.service in ${quoted([service, "unknown"])}${byPort.join("")})`;
+}
+
+/** Only fields that a tap shows: a filter on a query or a header would reveal it bit by bit. */
+function conditionsOf(
+  request: WatchRequest,
+  directory: Directory,
+): Result<string[], ExplainRefusal> {
+  const { statuses, isFailed, minDurationMs, from, method, pathPrefix } = request;
+  const caller = from === undefined ? undefined : findCaller(directory, from);
+  if (caller?.ok === false) return caller;
+  const identity = caller?.value.identity;
+  const conditions = [
+    isFailed && "ironmesh.failed",
+    statuses && `(${statuses.map(statusCondition).join(" || ")})`,
+    minDurationMs && `request.duration >= duration("${minDurationMs}ms")`,
+    caller &&
+      (identity
+        ? `connection.uri_san_peer_certificate == ${quoted(identity)}`
+        : "!has(source.principal)"),
+    method && `request.method == ${quoted(method)}`,
+    pathPrefix && `request.url_path.startsWith(${quoted(pathPrefix)})`,
+  ];
+  return ok(conditions.filter((one) => typeof one === "string"));
+}
+
+/** An unknown identity is no error: its workload may come later, or be gone and still have lines in the log. */
+function warningsOf({ from }: WatchRequest, directory: Directory): string[] {
+  const caller = from === undefined ? undefined : findCaller(directory, from);
+  const identity = caller?.ok ? caller.value.identity : undefined;
+  const known = [...directory.workloads, ...directory.hosts].map((one) => one.identity);
+  if (identity === undefined || known.includes(identity)) return [];
+  // Without the trust domain, so that the policies' alias `cluster.local` finds the real identity.
+  const byAccount = new Map(known.map((one) => [accountOf(one) ?? one, one]));
+  const account = accountOf(identity) ?? identity;
+  const near =
+    byAccount.get(account) ?? byAccount.get(suggest(account, [...byAccount.keys()]) ?? "");
+  const hint = near === undefined ? "" : `; did you mean ${near}?`;
+  return [`--from: no workload or host has the identity ${identity}${hint}`];
+}
+
+const statusCondition = (status: string): string =>
+  status.endsWith("xx")
+    ? `response.code >= ${status[0]}00 && response.code <= ${status[0]}99`
+    : `response.code == ${status}`;
+
+const withAdvice = (refusal: ExplainRefusal, advice: string): ExplainRefusal =>
+  refusal.code === "unknown_name"
+    ? { ...refusal, next: `${advice}; \`meshctl get workloads\` shows them` }
+    : refusal;
+
+const NEEDS_SERVICE: ExplainRefusal = {
+  code: "invalid_question",
+  message: "--callers needs a service, and this name is a workload's",
+  next: "name one of its services",
+};
+const NO_AGENT: ExplainRefusal = {
+  code: "invalid_question",
+  message: "no workload with an agent runs this service",
+  next: "use --callers, which asks the agents of its callers",
+};

@@ -1,0 +1,40 @@
+// What one config server asks another (record 94). Only the servers' identity may ask, and no route changes anything.
+import { type Context, Hono } from "hono";
+import * as z from "zod";
+import { serverIdentity } from "../../agent/api/schema/spiffe.ts";
+import { bounded, readBody, refuse } from "./errors.ts";
+import type { Bindings } from "./peer.ts";
+
+const BODY_BYTES_MAX = 4_096;
+
+type Env = { Bindings: Bindings };
+/** Reads the question of a request. The result is the share, or the Response that refuses the question. */
+type Topic = (c: Context<Env>) => Promise<unknown>;
+
+export const topic =
+  <T>(question: z.ZodType<T>, answer: (question: T) => unknown): Topic =>
+  async (c) => {
+    const body = await readBody(c, question);
+    return body.ok ? answer(body.value) : body.error;
+  };
+
+export const minuteQuestion = z.strictObject({ minute: z.int().min(0).max(1e9) });
+
+export function shareRoutes(
+  { trustDomain, ownId }: { readonly trustDomain: string; readonly ownId: string },
+  topics: { readonly [name: string]: Topic },
+) {
+  const routes = new Hono<Env>().use("/servers/*", async (c, next) => {
+    const { peer } = c.env;
+    return peer.is === "verified" && peer.identity === serverIdentity(trustDomain)
+      ? next()
+      : refuse(c, 403, "forbidden", "only a config server of this mesh may ask this");
+  });
+  for (const [name, answer] of Object.entries(topics))
+    routes.post(`/servers/${name}`, bounded(BODY_BYTES_MAX), async (c) => {
+      if (c.req.query("from") === ownId) return c.json({ server: ownId });
+      const share = await answer(c);
+      return share instanceof Response ? share : c.json({ server: ownId, share });
+    });
+  return routes;
+}

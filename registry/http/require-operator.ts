@@ -1,0 +1,131 @@
+// The door of the operator API: a valid operator's token, asked for again once a body has come, since a slow sender could otherwise
+// act by a token that was revoked meanwhile.
+import type { Context } from "hono";
+import { createMiddleware } from "hono/factory";
+import type * as z from "zod";
+import { EXPIRES_FIELD, type LoginResponse } from "../../agent/api/operator/operator-api.ts";
+import type { Role } from "../../agent/api/operator/roles.ts";
+import type { Clock } from "../../agent/base/clock.ts";
+import type { Log } from "../../agent/base/log.ts";
+import { err, ok, type Result } from "../../agent/base/result.ts";
+import {
+  NEW_OPERATOR_TOKEN,
+  OPERATOR_REFUSALS,
+  operatorOf,
+  rolesOf,
+} from "../auth/operator-token.ts";
+import type { LoginBook, SessionRefusal } from "../auth/session-store.ts";
+import { areEqualHashes, hashOfSecret } from "../ca/secrets.ts";
+import type { Store } from "../store/store.ts";
+import { readBody, refuse, tooSoon } from "./errors.ts";
+import type { Limits } from "./limits.ts";
+import type { Bindings } from "./peer.ts";
+import { meets, type Need, needOf } from "./route-roles.ts";
+
+/** Operators are warned this long before their token ends. */
+const WARNED_BEFORE_MS = 14 * 86_400_000;
+/** As the audit calls root on the server's machine. No operator can have this name. */
+export const LOCAL_OPERATOR = "server/root";
+/** What local access is for. */
+const LOCAL_PATHS = /^\/v1\/operators(?:\/|$)/;
+
+const SESSION_REFUSALS: Readonly<Record<SessionRefusal, string>> = {
+  unknown: OPERATOR_REFUSALS.unknown,
+  session_over: "your session has expired",
+  unbound: "no binding gives you a role any more",
+};
+const LOG_IN_AGAIN = `with an OpenID provider: \`meshctl login --oidc\`. With a token: ${NEW_OPERATOR_TOKEN}`;
+
+type Self = LoginResponse & { readonly roles: readonly Role[] };
+
+export interface DoorDeps {
+  readonly people: LoginBook;
+  readonly limits: Limits;
+  readonly log: Log;
+  readonly store: Store;
+  readonly clock: Clock;
+  /** Of the secret in LOCAL_ACCESS_FILE, SHA-256. */
+  readonly localSha256: string;
+}
+
+export type OperatorEnv = {
+  Bindings: Bindings;
+  Variables: {
+    operator: string;
+    roles: readonly Role[];
+    self: Self;
+    admitAgain: () => Promise<Response | undefined>;
+  };
+};
+
+export const onlyOperators = (deps: DoorDeps) =>
+  createMiddleware<OperatorEnv>(async (c, next) => {
+    c.set("admitAgain", () => admit(c, deps));
+    const refusal = await admit(c, deps);
+    if (refusal !== undefined) return refusal;
+    const isWriter = needOf(c) === "write" && !meets(c.get("roles"), "admin");
+    const waitMs = isWriter ? deps.limits.write(c.get("operator")) : 0;
+    return waitMs > 0 ? tooSoon(c, waitMs, "too many changes by this writer") : next();
+  });
+
+/** As readBody(), and the sender must still be an operator. */
+export async function readOperatorsBody<T>(
+  c: Context<OperatorEnv>,
+  schema: z.ZodType<T>,
+): Promise<Result<T, Response>> {
+  const body = await readBody(c, schema);
+  const refusal = await c.get("admitAgain")();
+  return refusal === undefined ? body : err(refusal);
+}
+
+export const bearerOf = (c: Context): string | undefined =>
+  /^Bearer ([A-Za-z0-9_-]{1,256})$/.exec(c.req.header("authorization") ?? "")?.[1];
+
+/** Undefined: come in. */
+async function admit(c: Context<OperatorEnv>, deps: DoorDeps): Promise<Response | undefined> {
+  const found = await identify(c, deps);
+  if (!found.ok) return refuse(c, 401, "unauthorized", found.error, { next: LOG_IN_AGAIN });
+  const { operator, roles } = found.value;
+  const need = needOf(c);
+  if (need === undefined && !meets(roles, "admin")) return c.notFound();
+  if (need !== undefined && !meets(roles, need)) {
+    const { method, path } = c.req;
+    deps.log.warn("request refused: the operator lacks the role", { operator, need, method, path });
+    return refuseRoles(c, operator, roles, need);
+  }
+  c.set("operator", operator);
+  c.set("roles", roles);
+  c.set("self", found.value);
+  return undefined;
+}
+
+/** The local secret, an operator's token, or a person's session. The error says why the request has none of these. */
+async function identify(
+  c: Context,
+  { store, people, clock, localSha256 }: DoorDeps,
+): Promise<Result<Self, string>> {
+  const secret = bearerOf(c);
+  if (secret === undefined) return err("this needs an operator's token: run `meshctl login`");
+  if (LOCAL_PATHS.test(c.req.path) && areEqualHashes(localSha256, hashOfSecret(secret)))
+    return ok({ operator: LOCAL_OPERATOR, roles: ["admin"] });
+  const operator = await operatorOf(store, secret, clock.wallMs());
+  if (operator.ok) {
+    const { name, expiresAtMs } = operator.value;
+    if (expiresAtMs !== undefined && expiresAtMs - clock.wallMs() < WARNED_BEFORE_MS)
+      c.header(EXPIRES_FIELD, `${name} ${new Date(expiresAtMs).toISOString()}`);
+    return ok({ operator: name, roles: rolesOf(operator.value), expiresAtMs });
+  }
+  if (operator.error === "expired") return err(OPERATOR_REFUSALS.expired);
+  const person = await people.find(secret, false);
+  if (!person.ok) return err(SESSION_REFUSALS[person.error]);
+  const { name, roles, expiresAtMs, subjects } = person.value;
+  return ok({ operator: name, roles, expiresAtMs, subjects });
+}
+
+function refuseRoles(c: Context, name: string, roles: readonly Role[], need: Need): Response {
+  const needed = `this needs the role ${need === "write" || need === "tap" ? `${need}:NAMESPACE or admin` : need}`;
+  const next = "use another context (`--context`), or ask an admin for the role";
+  return meets(roles, "write")
+    ? refuse(c, 403, "forbidden", `${needed}, and ${name} has ${roles.join(", ")}`, { next })
+    : refuse(c, 403, "read_only", `the token of operator ${name} only reads: ${needed}`, { next });
+}

@@ -1,0 +1,175 @@
+// Operators: made, listed, revoked.
+import { Hono } from "hono";
+import * as z from "zod";
+import {
+  type ExtendResponse,
+  isOperatorName,
+  type OperatorResponse,
+  type OperatorsResponse,
+  type OperatorView,
+  type RevokeResponse,
+  type RolesResponse,
+} from "../../../agent/api/operator/operator-api.ts";
+import { isRole, leastRoles, ROLES_MAX, roleProblem } from "../../../agent/api/operator/roles.ts";
+import type { Clock } from "../../../agent/base/clock.ts";
+import {
+  createOperator,
+  extendOperator,
+  groupTokensOf,
+  OPERATOR_TTL_DEFAULT_MS,
+  OPERATOR_TTL_MAX_MS,
+  OPERATOR_TTL_MIN_MS,
+  OPERATORS_MAX,
+  revokedGroupTokens,
+  revokeOperator,
+  setRoles,
+} from "../../auth/operator-access.ts";
+import { isExpired, rolesOf } from "../../auth/operator-token.ts";
+import type { Issuer } from "../../ca/issuer.ts";
+import { hashOfSecret, makeSecret } from "../../ca/secrets.ts";
+import type { Mesh } from "../../changes/mesh.ts";
+import type { OperatorRecord, Store } from "../../store/store.ts";
+import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
+import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
+
+export interface AccessRoutesDeps {
+  readonly store: Store;
+  readonly mesh: Mesh;
+  readonly issuer: Issuer;
+  readonly clock: Clock;
+  /** https URLs that tokens carry. */
+  servers(): readonly string[];
+  /** An operator's token ended: what is open by it is to end now. */
+  accessEnded(): void;
+}
+
+const ttlSeconds = z
+  .int()
+  .min(OPERATOR_TTL_MIN_MS / 1000)
+  .max(OPERATOR_TTL_MAX_MS / 1000)
+  .default(OPERATOR_TTL_DEFAULT_MS / 1000);
+export const rolesField = (countMin: number) =>
+  z
+    .array(z.string().refine(isRole, { error: ({ input }) => roleProblem(String(input)) }))
+    .min(countMin)
+    .max(ROLES_MAX)
+    .transform((roles) => leastRoles(roles.filter(isRole)));
+const rolesBody = z.strictObject({ roles: rolesField(1) });
+const operatorBody = z
+  .strictObject({
+    name: z
+      .string()
+      .refine(isOperatorName, "must be 1 to 64 letters, digits, `.`, `_`, `@` or `-`"),
+    ttlSeconds,
+    roles: rolesField(1).optional(),
+    isReadOnly: z.boolean().default(false),
+    replaces: z.boolean().default(false),
+  })
+  .refine(
+    ({ roles, isReadOnly }) => roles === undefined || !isReadOnly,
+    "give roles or isReadOnly, not both",
+  );
+const extendBody = z.strictObject({ ttlSeconds });
+
+export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDeps) {
+  const byOf = (who: string) => ({ who, atMs: clock.wallMs() });
+  return new Hono<OperatorEnv>()
+    .get("/v1/operators", async (c) => {
+      const operators = (await store.operators()).map(viewOf);
+      return c.json({ operators } satisfies OperatorsResponse);
+    })
+    .post("/v1/operators", bounded(BODY_BYTES_MAX), async (c) => {
+      const body = await readOperatorsBody(c, operatorBody);
+      if (!body.ok) return body.error;
+      const { ttlSeconds: seconds, isReadOnly, roles, ...wanted } = body.value;
+      const token = makeSecret();
+      const secretSha256 = hashOfSecret(token);
+      const by = byOf(c.get("operator"));
+      const operator = {
+        ...wanted,
+        roles: isReadOnly ? (["read"] as const) : roles,
+        ttlMs: seconds * 1000,
+        secretSha256,
+      };
+      const { tokens } = await store.access();
+      const created = await mesh.changeAccess(createOperator(operator, by));
+      if (created.ok) {
+        accessEnded();
+        const expiresAtMs = by.atMs + operator.ttlMs;
+        const kept = groupTokensOf(wanted.name, (await store.access()).tokens, by.atMs);
+        return c.json({
+          ...revokedGroupTokens(tokens, created.value),
+          ...(kept.length === 0 ? {} : { keptGroupTokens: kept }),
+          token,
+          expiresAtMs,
+          roles: created.value.putOperators.flatMap(rolesOf),
+        } satisfies OperatorResponse);
+      }
+      if (created.error === "too_many_operators")
+        return refuse(c, 409, created.error, `there are ${OPERATORS_MAX} operators already`, {
+          next: "revoke some: `meshctl operator list`",
+        });
+      return refuse(c, 409, created.error, `there is an operator ${wanted.name} already`, {
+        next: "choose another name, or give this one a new token with --replace",
+      });
+    })
+    .post("/v1/operators/:name/extend", bounded(BODY_BYTES_MAX), async (c) => {
+      const body = await readOperatorsBody(c, extendBody);
+      if (!body.ok) return body.error;
+      const name = c.req.param("name");
+      const ttlMs = body.value.ttlSeconds * 1000;
+      const extended = await mesh.changeAccess(
+        extendOperator(name, ttlMs, byOf(c.get("operator"))),
+      );
+      if (!extended.ok) return refuse(c, 404, extended.error, ...noOperator(name));
+      const expiresAtMs = extended.value.putOperators[0]?.expiresAtMs ?? 0;
+      return c.json({ expiresAtMs } satisfies ExtendResponse);
+    })
+    .put("/v1/operators/:name/roles", bounded(BODY_BYTES_MAX), async (c) => {
+      const body = await readOperatorsBody(c, rolesBody);
+      if (!body.ok) return body.error;
+      const name = c.req.param("name");
+      const { roles } = body.value;
+      const { tokens } = await store.access();
+      const changed = await mesh.changeAccess(setRoles(name, roles, byOf(c.get("operator"))));
+      if (!changed.ok) return refuse(c, 404, changed.error, ...noOperator(name));
+      return c.json({
+        roles,
+        ...revokedGroupTokens(tokens, changed.value),
+      } satisfies RolesResponse);
+    })
+    .delete("/v1/operators/:name", async (c) => {
+      const name = c.req.param("name");
+      const { operators: before, tokens } = await store.access();
+      const by = byOf(c.get("operator"));
+      const revoked = await mesh.changeAccess(revokeOperator(name, by));
+      if (!revoked.ok) return refuse(c, 404, revoked.error, ...noOperator(name));
+      accessEnded();
+      const gone = new Set(revoked.value.removeTokens);
+      const left = before.filter((one) => one.name !== name && !isExpired(one, by.atMs));
+      return c.json({
+        ...revokedGroupTokens(tokens, revoked.value),
+        uninvited: tokens.filter((one) => gone.has(one.secretSha256)).map(({ host }) => host),
+        made: left.filter(({ createdBy }) => createdBy === name).map((one) => one.name),
+        left: left.filter(({ readOnlySha256 }) => readOnlySha256 === undefined).length,
+      } satisfies RevokeResponse);
+    });
+}
+
+const noOperator = (name: string): [message: string, more: { readonly next: string }] => [
+  `there is no operator ${JSON.stringify(name)}`,
+  { next: "`meshctl operator list` shows them" },
+];
+
+const viewOf = (operator: OperatorRecord): OperatorView => {
+  const { name, createdAtMs, createdBy, expiresAtMs, readOnlySha256, writes, taps } = operator;
+  return {
+    name,
+    isReadOnly: readOnlySha256 !== undefined && writes === undefined,
+    ...(writes === undefined ? {} : { writes }),
+    ...(taps === undefined ? {} : { taps }),
+    createdAtMs,
+    ...(createdBy === undefined ? {} : { createdBy }),
+    ...(expiresAtMs === undefined ? {} : { expiresAtMs }),
+  };
+};

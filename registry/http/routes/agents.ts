@@ -1,0 +1,371 @@
+// What hosts ask over HTTPS: to join, once, with a token; and certificates, again and again, with the identity they got.
+import { type Context, Hono } from "hono";
+import * as z from "zod";
+import { hostIdentity } from "../../../agent/api/schema/spiffe.ts";
+import {
+  ADDRESSES_MAX,
+  type AddressesRequest,
+  type AddressesResponse,
+  type CertificateRequest,
+  type CertificateResponse,
+  type JoinRequest,
+  type JoinResponse,
+  type MembershipResponse,
+  READY_MAX,
+  type ReadinessRequest,
+  type SelfResponse,
+  TAKEN_MAX,
+} from "../../../agent/api/session/session.ts";
+import type { Clock, Timers } from "../../../agent/base/clock.ts";
+import { readPlace } from "../../../agent/base/net/listen-address.ts";
+import { err, ok, type Result } from "../../../agent/base/result.ts";
+import { BACKDATE_MS } from "../../../agent/pki/x509.ts";
+import type { IssueRefusal, Issuer } from "../../ca/issuer.ts";
+import { hashOfSecret } from "../../ca/secrets.ts";
+import { alsoAt, readyWith, returned } from "../../changes/host-changes.ts";
+import type { Mesh, Refusal } from "../../changes/mesh.ts";
+import type { JoinBatches } from "../../controllers/join-batches.ts";
+import type { Claimant } from "../../push/clone-detector.ts";
+import type { Hub } from "../../push/hub.ts";
+import { type HostRecord, memberSince, type Store } from "../../store/store.ts";
+import { checkJoin, type JoinCheckDeps, NEW_TOKEN, refuseJoin } from "../check-join.ts";
+import { BODY_BYTES_MAX, bounded, readBody, refuse, tooSoon } from "../errors.ts";
+import { type Returning, type ReturningLimits, returningHost } from "../expired-renewal.ts";
+import { hostOf, NOT_A_MEMBER } from "../host-of.ts";
+import type { Limits } from "../limits.ts";
+import { otherAddresses } from "../other-addresses.ts";
+import type { Bindings, Peer } from "../peer.ts";
+import { senderOfReport } from "../report-sender.ts";
+import { leave } from "./leave.ts";
+
+/** Identities of one host that are asked for at once. */
+export const CSRS_PER_REQUEST_MAX = 64;
+
+export interface AgentRoutesDeps extends ReturningLimits, JoinCheckDeps {
+  readonly store: Store;
+  readonly mesh: Mesh;
+  readonly joins: JoinBatches;
+  readonly hub: Hub;
+  readonly issuer: Issuer;
+  readonly clock: Clock;
+  readonly timers: Timers;
+  readonly limits: Limits;
+  /** Another server of this mesh has a session of the host. */
+  isElsewhere(host: string): Promise<boolean>;
+  /** Of this server's machine. */
+  hostAddresses(): readonly string[];
+  /** Of this server's program. */
+  readonly version: string;
+}
+
+const joinBody: z.ZodType<JoinRequest> = z.object({
+  secret: z.string().max(256),
+  host: z.string().max(256),
+  csr: z.string().max(16_384),
+  wallMs: z.number().optional(),
+});
+const certificateBody: z.ZodType<CertificateRequest> = z.object({
+  csrs: z.array(z.string().max(16_384)).min(1).max(CSRS_PER_REQUEST_MAX),
+  isForMetrics: z.boolean().optional(),
+});
+
+const ownAddresses = z.array(z.string().max(64)).max(ADDRESSES_MAX);
+const addressesBody: z.ZodType<AddressesRequest> = z.object({
+  addresses: ownAddresses,
+  taken: z
+    .array(z.string().regex(/^[0-9a-f.:]{2,45} [0-9]{1,5}(\/udp)?$/))
+    .max(TAKEN_MAX)
+    .optional(),
+});
+
+const workloadNames = z
+  .array(z.string().regex(/^[a-z0-9-]{1,63}\/[a-z0-9-]{1,63}$/))
+  .max(READY_MAX);
+const readinessBody: z.ZodType<ReadinessRequest> = z.object({
+  ready: workloadNames,
+  unready: workloadNames,
+  addresses: ownAddresses.optional(),
+});
+
+export function agentRoutes(deps: AgentRoutesDeps) {
+  const { store, mesh, hub, issuer, clock } = deps;
+  return new Hono<{ Bindings: Bindings }>()
+    .post("/v1/join", bounded(BODY_BYTES_MAX), (c) => join(c, deps))
+    .get("/v1/self", async (c) => {
+      const host = await hostOf(c.env.peer, issuer.trustDomain, store);
+      if (!host.ok) return refuse(c, 401, "not_a_host", host.error, NEW_TOKEN);
+      const { name, serviceAccounts } = host.value;
+      const { version: serverVersion } = deps;
+      const wallMs = clock.wallMs();
+      return c.json({ host: name, serviceAccounts, serverVersion, wallMs } satisfies SelfResponse);
+    })
+    .get("/v1/membership", (c) => tellMembership(c, deps))
+    .delete("/v1/self", (c) => leave(c, deps))
+    .post("/v1/certificates", bounded(BODY_BYTES_MAX), async (c) => {
+      if (c.env.peer.is === "expired") return issueToReturning(c, deps, c.env.peer);
+      const host = await hostOf(c.env.peer, issuer.trustDomain, store);
+      if (!host.ok) return refuse(c, 401, "not_a_host", host.error, NEW_TOKEN);
+      const { name } = host.value;
+      if (hub.seats.isCopy({ host: name, remoteAddress: c.env.remoteAddress }))
+        return refuse(c, 403, "machine_is_a_copy", A_COPY, JOIN_ANEW);
+      const body = await readHostsBody(c, deps, certificateBody);
+      if (!body.ok) return body.error;
+      const { csrs } = body.value;
+      const waitMs = deps.limits.certificates(name, c.env.remoteAddress, csrs.length);
+      if (waitMs > 0) return tooSoon(c, waitMs, `${name} asked for too many certificates`);
+      return issueAll(c, deps, host.value, body.value);
+    })
+    .post("/v1/addresses", bounded(BODY_BYTES_MAX), async (c) => {
+      const report = await readReport(c, deps, addressesBody);
+      if (!report.ok) return report.error;
+      const { host, body } = report.value;
+      const { name, addresses } = host;
+      const { remoteAddress } = c.env;
+      const others = otherAddresses(host, body.addresses, {
+        remoteAddress,
+        isHere: deps.hostAddresses().includes(remoteAddress ?? ""),
+      });
+      const [first = ""] = addresses;
+      const own = new Set([first, ...others]);
+      const taken = (body.taken ?? []).filter((place) => own.has(readPlace(place).address)).sort();
+      const wasTaken = host.taken ?? [];
+      if (others.join() === addresses.slice(1).join() && taken.join() === wasTaken.join())
+        return c.json({ addresses } satisfies AddressesResponse);
+      const waitMs = deps.limits.addresses(name, remoteAddress);
+      if (waitMs > 0) return tooSoon(c, waitMs, `${name} keeps changing its addresses`);
+      const stored = await mesh.report(name, alsoAt(name, others, taken));
+      return unlessLost(c, stored, { addresses: [first, ...others] } satisfies AddressesResponse);
+    })
+    .post("/v1/readiness", bounded(BODY_BYTES_MAX), async (c) => {
+      const report = await readReport(c, deps, readinessBody);
+      if (!report.ok) return report.error;
+      const { host, body } = report.value;
+      const { name, ready: before = [] } = host;
+      const { remoteAddress } = c.env;
+      const left = new Set(body.unready);
+      const ready = [...new Set([...before, ...body.ready])]
+        .filter((one) => !left.has(one))
+        .sort()
+        .slice(0, READY_MAX);
+      if (ready.join() === before.join()) return c.json({ ready });
+      const waitMs = deps.limits.readiness(name, remoteAddress);
+      if (waitMs > 0) return tooSoon(c, waitMs, `apps of ${name} keep coming and going`);
+      return unlessLost(c, await mesh.report(name, readyWith(name, ready)), { ready });
+    });
+}
+
+/** Reads what a host says about itself. Refuses it unless it comes from that host's machine. */
+async function readReport<T extends Pick<ReadinessRequest, "addresses">>(
+  c: Context<{ Bindings: Bindings }>,
+  deps: AgentRoutesDeps,
+  schema: z.ZodType<T>,
+): Promise<Result<{ readonly host: HostRecord; readonly body: T }, Response>> {
+  const { peer, remoteAddress } = c.env;
+  const first = await hostOf(peer, deps.issuer.trustDomain, deps.store);
+  if (!first.ok) return err(refuse(c, 401, "not_a_host", first.error, NEW_TOKEN));
+  const body = await readBody(c, schema);
+  if (!body.ok) return body;
+  const who = { host: first.value.name, remoteAddress, ownAddresses: body.value.addresses };
+  const sender = await senderOfReport(first.value, who, { ...deps, seats: deps.hub.seats });
+  const host = await hostOf(peer, deps.issuer.trustDomain, deps.store); // Again: see readHostsBody().
+  if (!host.ok) return err(refuse(c, 401, "not_a_host", host.error, NEW_TOKEN));
+  if (sender === "copy") return err(refuse(c, 403, "machine_is_a_copy", A_COPY, JOIN_ANEW));
+  if (sender === "unproven") return err(refuse(c, 503, "unknown_address", UNPROVEN));
+  return ok({ host: host.value, body: body.value });
+}
+
+async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): Promise<Response> {
+  const { hub, issuer, clock } = deps;
+  const body = await readBody(c, joinBody);
+  if (!body.ok) return body.error;
+  const { host, secret, csr } = body.value;
+  const { remoteAddress } = c.env;
+  const secretSha256 = hashOfSecret(secret);
+  const isStored = (await deps.store.token(secretSha256)) !== undefined;
+  const waitMs = deps.limits.join(remoteAddress, isStored ? secretSha256 : "");
+  if (waitMs > 0) return tooSoon(c, waitMs, "too many tokens from here were refused");
+  const use = {
+    secretSha256,
+    host,
+    atMs: clock.wallMs(),
+    observedAddress: remoteAddress,
+    requestSha256: hashOfSecret(csr),
+  };
+  // A signature costs a thousand times what a look costs, and strangers may ask for it.
+  const good = await checkJoin(use, deps);
+  if (!good.ok) return refuseJoin(c, good.error, host);
+  const { token } = good.value;
+  const { group } = good.value.host;
+  const aheadMs = (body.value.wallMs ?? use.atMs) - use.atMs;
+  if (Math.abs(aheadMs) >= BACKDATE_MS)
+    return refuse(c, 403, "wrong_clock", clockText(aheadMs), SET_CLOCK);
+  const taken = await answersElsewhere(deps, { host, remoteAddress });
+  if (taken !== undefined)
+    return refuse(c, 409, "host_is_connected", `${host} is a member and answers at ${taken}`, {
+      next: `the token was not used. Join here under a name of this machine's own; if it is to replace that one, first run \`meshctl expel ${host}\``,
+    });
+  const turnMs =
+    group === undefined ? 0 : deps.limits.groupJoin(group.tokenId, token.group?.hostsMax);
+  if (turnMs > 0) return tooSoon(c, turnMs, "too many hosts joined with this token");
+  // Before the token is used: a request that cannot be signed must not cost it.
+  const memberSinceMs = memberSince(use.atMs);
+  const issued = await issuer.issue(csr, {
+    name: host,
+    serviceAccounts: [],
+    memberSinceMs,
+    group,
+  });
+  if (!issued.ok) return refuse(c, 403, issued.error, CSR_REFUSALS[issued.error], RETRY_JOIN);
+  const joined = await deps.joins.add(use, token.createdBy); // which decides: others may have used it meanwhile
+  if (!joined.ok) return refuseJoin(c, joined.error, host);
+  if (joined.value.joinedAtMs === use.atMs) deps.limits.admitted(remoteAddress); // not for a repeat
+  hub.noteCertificate(host, issued.value.notAfterMs);
+  hub.seats.forget(host); // whoever had this name on a copy of the machine has it by right now
+  return c.json({
+    host: joined.value.name,
+    trustDomain: issuer.trustDomain,
+    certificates: issued.value.certificates,
+    trustBundle: issuer.trustBundle,
+  } satisfies JoinResponse);
+}
+
+/** A report that lost the race against other servers was not stored. After a 503 the agent sends it again. */
+const unlessLost = (c: Context, stored: Result<unknown, Refusal>, answer: object): Response =>
+  !stored.ok && stored.error.code === "conflict"
+    ? refuse(c, 503, "conflict", "other servers kept changing the mesh: try again")
+    : c.json(answer);
+
+/** Reads the body, then checks the sender again. A host could delay its body until it is removed and another host has its name. */
+async function readHostsBody<T>(
+  c: Context<{ Bindings: Bindings }>,
+  { issuer, store }: AgentRoutesDeps,
+  schema: z.ZodType<T>,
+): Promise<Result<T, Response>> {
+  const body = await readBody(c, schema);
+  const host = await hostOf(c.env.peer, issuer.trustDomain, store);
+  return host.ok ? body : err(refuse(c, 401, "not_a_host", host.error, NEW_TOKEN));
+}
+
+/** Answers whether the sender can go on with its certificate or has to join again. Changes nothing. */
+async function tellMembership(
+  c: Context<{ Bindings: Bindings }>,
+  deps: AgentRoutesDeps,
+): Promise<Response> {
+  const { peer, remoteAddress } = c.env;
+  const answer = (reason?: string): Response => {
+    const body: MembershipResponse =
+      reason === undefined ? { isMember: true } : { isMember: false, reason };
+    return c.json(body);
+  };
+  if (peer.is === "expired") {
+    const waitMs = deps.limits.expiredCheck(remoteAddress); // Any stranger can show an expired certificate.
+    if (waitMs > 0) return tooSoon(c, waitMs, "too many expired certificates from here");
+    const found = await returningHost(peer, deps);
+    return answer(!found.ok && found.error.is === "refused" ? found.error.why : undefined);
+  }
+  const host = await hostOf(peer, deps.issuer.trustDomain, deps.store);
+  if (!host.ok)
+    return peer.is === "verified" ? answer(host.error) : refuse(c, 401, "not_a_host", host.error);
+  const isCopy = deps.hub.seats.isCopy({ host: host.value.name, remoteAddress });
+  return answer(isCopy ? A_COPY : undefined);
+}
+
+/** Its own certificate alone: with that it asks for the others as every host does. */
+async function issueToReturning(
+  c: Context<{ Bindings: Bindings }>,
+  deps: AgentRoutesDeps,
+  peer: Extract<Peer, { is: "expired" }>,
+): Promise<Response> {
+  const body = await readBody(c, certificateBody); // First: see readHostsBody().
+  const found = await returningHost(peer, deps);
+  if (!found.ok)
+    return found.error.is === "too_soon"
+      ? tooSoon(
+          c,
+          found.error.waitMs,
+          "this server has just started, and hosts that are on come first",
+        )
+      : refuse(c, 401, "not_a_host", found.error.why, NEW_TOKEN);
+  const { host, issuedAtMs }: Returning = found.value;
+  const { remoteAddress } = c.env;
+  if (!body.ok) return body.error;
+  const [csr = "", ...others] = body.value.csrs;
+  const waitMs = deps.limits.addresses(host.name, remoteAddress);
+  if (waitMs > 0) return tooSoon(c, waitMs, `${host.name} came back too often`);
+  const issued = await deps.issuer.issue(csr, { ...host, serviceAccounts: [] });
+  if (!issued.ok || others.length > 0)
+    return refuse(c, 403, "own_certificate_first", "this host's own certificate has expired", {
+      next: "ask for that one alone, then for the others",
+    });
+  // Operators can see it in the audit, because a copy of this host's disk comes back like this, too.
+  const back = returned(host.name, issuedAtMs, whereText(remoteAddress));
+  const changed = await deps.mesh.changeHosts(`host/${host.name}`, back);
+  if (!changed.ok) return refuse(c, 401, "not_a_host", NOT_A_MEMBER, NEW_TOKEN); // expelled meanwhile
+  const { identity, certificates } = issued.value;
+  const trustBundle = deps.issuer.trustBundle;
+  return c.json({
+    issued: [{ identity, certificates }],
+    trustBundle,
+  } satisfies CertificateResponse);
+}
+
+/** Where a machine answers as this host now, if it is another than asks: a token must not take its place. */
+async function answersElsewhere(
+  { hub, isElsewhere }: AgentRoutesDeps,
+  who: Claimant,
+): Promise<string | undefined> {
+  const { addresses = [], areAddressesPinned } = hub.recordOf(who.host) ?? {};
+  if (who.remoteAddress !== undefined && addresses.includes(who.remoteAddress)) return undefined;
+  const here = await hub.seats.answering(who.host);
+  if (here !== undefined) return here.at === who.remoteAddress ? undefined : whereText(here.at);
+  if (areAddressesPinned !== false) return undefined;
+  const isThere = await isElsewhere(who.host).catch(() => false); // with Consul away no host can join anyway
+  return isThere ? addresses[0] : undefined;
+}
+
+const whereText = (address: string | undefined): string =>
+  address ?? "the config server's own machine";
+
+const clockText = (aheadMs: number): string =>
+  `this host's clock is ${Math.round(Math.abs(aheadMs) / 60_000)} min ${aheadMs > 0 ? "ahead of" : "behind"} the config server's, so its certificates would not be valid`;
+
+/** All or none. */
+async function issueAll(
+  c: Context,
+  { issuer, hub }: AgentRoutesDeps,
+  host: HostRecord,
+  { csrs, isForMetrics = false }: CertificateRequest,
+): Promise<Response> {
+  const own = hostIdentity(issuer.trustDomain, host.name);
+  const issued: CertificateResponse["issued"][number][] = [];
+  for (const [i, csr] of csrs.entries()) {
+    const one = await issuer.issue(csr, host, isForMetrics);
+    if (!one.ok) {
+      const reason = CSR_REFUSALS[one.error];
+      const problems = [{ path: `csrs[${i}]`, reason, severity: "error" as const }];
+      const next = `an operator grants it: meshctl grant add ${host.name} NAMESPACE/ACCOUNT`;
+      return refuse(c, 403, one.error, `csrs[${i}]: ${reason}`, { next, problems });
+    }
+    const { identity, certificates, notAfterMs } = one.value;
+    if (identity === own && !isForMetrics) hub.noteCertificate(host.name, notAfterMs);
+    issued.push({ identity, certificates });
+  }
+  return c.json({ issued, trustBundle: issuer.trustBundle } satisfies CertificateResponse);
+}
+
+const A_COPY = "another machine serves as this host: this one is a copy of it";
+const UNPROVEN = "this host is known at other addresses: try again when this one is stored";
+const JOIN_ANEW = { next: "join here with a token of this machine's own: meshctl join" };
+const SET_CLOCK = {
+  next: "set the clock (timedatectl set-ntp true), then join with the same token: it was not used",
+};
+const RETRY_JOIN = { next: "run `meshctl join -` again: the token was not used" };
+
+const CSR_REFUSALS: Readonly<Record<IssueRefusal, string>> = {
+  csr_too_large: "the certificate request is too large",
+  csr_malformed: "the certificate request is not PKCS#10 in PEM",
+  csr_bad_signature: "the certificate request does not prove its key",
+  csr_wrong_key: "the certificate request's key is not ECDSA P-256",
+  csr_not_spiffe: "the certificate request does not name exactly one SPIFFE ID",
+  identity_not_granted: "the host's grant does not hold this identity",
+};

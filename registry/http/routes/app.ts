@@ -1,0 +1,78 @@
+// The server's HTTP face: no sockets, no files, no clock of its own; registry.ts hands it requests and who sent them.
+import { Hono } from "hono";
+import { matchedRoutes } from "hono/route";
+import type { Log } from "../../../agent/base/log.ts";
+import { StoreUnavailable } from "../../store/store.ts";
+import { refuse, tooSoon } from "../errors.ts";
+import type { Bindings } from "../peer.ts";
+import { hostAdoptionRoutes } from "./adoption.ts";
+import { type AgentRoutesDeps, agentRoutes } from "./agents.ts";
+import { issuerKeyRoutes } from "./jwks.ts";
+import { loginRoutes } from "./login.ts";
+import { type OperatorRoutesDeps, operatorRoutes } from "./operators.ts";
+
+export type AppDeps = AgentRoutesDeps &
+  OperatorRoutesDeps & {
+    readonly log: Log;
+    /** This server reaches its store. */
+    isReady(): boolean;
+    /** `route`: `METHOD /path` as it is declared, or `none`. */
+    answered?(route: string, status: number): void;
+  };
+
+/** For load balancers, by GET, and for the other servers, by POST. */
+export const READY_PATH = "/healthz/ready";
+
+/** Agents' routes come first: they are let in by certificate or join token, all others by an operator's token. */
+export function createApp(deps: AppDeps) {
+  const app = new Hono<{ Bindings: Bindings }>();
+  app.onError((cause, c) => {
+    if (cause instanceof StoreUnavailable) {
+      deps.log.warn("a request needs the store, which is away", { path: c.req.path });
+      return refuse(c, 503, "store_unavailable", cause.message, { next: cause.next });
+    }
+    deps.log.error("a request failed: this is a bug", {
+      path: c.req.path,
+      cause: cause instanceof Error ? (cause.stack ?? cause.message) : "not an Error",
+    });
+    return refuse(c, 500, "bug", "the server failed at this request", {
+      next: "look for it in the server's log",
+    });
+  });
+  app.use(async (c, next) => {
+    const startMs = deps.clock.nowMs();
+    await next();
+    const route = matchedRoutes(c).find(({ method }) => method !== "ALL");
+    deps.answered?.(route === undefined ? "none" : `${route.method} ${route.path}`, c.res.status);
+    if (!deps.log.isDebug) return;
+    const { peer, remoteAddress } = c.env;
+    deps.log.debug("request answered", {
+      ...{ method: c.req.method, path: c.req.path.slice(0, 200), status: c.res.status },
+      ms: Math.round(deps.clock.nowMs() - startMs),
+      address: remoteAddress,
+      caller: peer.is === "verified" ? peer.identity : (c.var as { operator?: string }).operator,
+    });
+  });
+  app.use(async (c, next) => {
+    const waitMs = deps.limits.request(c.env);
+    return waitMs > 0 ? tooSoon(c, waitMs, "too many requests from here") : next();
+  });
+  app.notFound((c) => refuse(c, 404, "no_such_route", `there is no ${c.req.method} ${c.req.path}`));
+  return app
+    .get("/healthz", (c) => c.text("ok\n"))
+    .on(["GET", "POST"], READY_PATH, (c) =>
+      deps.isReady()
+        ? c.json({ isReady: true })
+        : refuse(c, 503, "store_unavailable", "this server cannot reach Consul"),
+    )
+    .route("/", agentRoutes(deps))
+    .route("/", hostAdoptionRoutes(deps))
+    .route("/", issuerKeyRoutes(deps))
+    .route("/", loginRoutes(deps))
+    .route("/", operatorRoutes(deps));
+}
+
+/** `METHOD /path` of each route, without middleware. */
+export const routesOf = ({ routes }: Pick<Hono, "routes">): string[] => [
+  ...new Set(routes.filter(({ method }) => method !== "ALL").map((r) => `${r.method} ${r.path}`)),
+];

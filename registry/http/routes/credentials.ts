@@ -1,0 +1,188 @@
+// Certificates of gateways: given by operators or ordered by ACME, listed without their keys, deleted. push/ sends them on.
+import { type Context, Hono } from "hono";
+import * as z from "zod";
+import { saysHttp } from "../../../agent/api/networking/gateway.ts";
+import {
+  CREDENTIAL_NAME,
+  CREDENTIAL_PART_CHARS_MAX,
+  CREDENTIALS_MAX,
+  type CredentialResponse,
+  type CredentialsResponse,
+  LETS_ENCRYPT,
+  type OrderRequest,
+} from "../../../agent/api/session/credentials.ts";
+import type { Clock } from "../../../agent/base/clock.ts";
+import { err, ok, type Result } from "../../../agent/base/result.ts";
+import { isLoginSecret } from "../../auth/session-store.ts";
+import { checkCredential } from "../../ca/check-credential.ts";
+import type { Mesh } from "../../changes/mesh.ts";
+import { termsOf } from "../../credentials/acme-order.ts";
+import type { CertificateOrders } from "../../credentials/certificate-orders.ts";
+import type { Kept, SecretBook } from "../../credentials/kept-secrets.ts";
+import { challengeOf, gatewayHostsOf, orderOf, secretOf } from "../../model/gateway-secrets.ts";
+import { edgeGateways } from "../../model/gateways.ts";
+import type { MeshState, SealedSecret, Store } from "../../store/store.ts";
+import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
+import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
+
+export interface CredentialRoutesDeps {
+  readonly store: Store;
+  readonly mesh: Mesh;
+  readonly secrets: SecretBook;
+  readonly orders: Pick<CertificateOrders, "look">;
+  readonly clock: Clock;
+}
+
+const part = z.string().max(CREDENTIAL_PART_CHARS_MAX).optional();
+const credentialBody = z.strictObject({ certificate: part, key: part, authorities: part });
+/** A name that some authority can look up. */
+const host = z
+  .string()
+  .regex(/^(?=.{4,253}$)(?:[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z][a-z0-9-]*[a-z0-9]$/, {
+    error:
+      "must be a host name such as shop.example.com: HTTP-01 proves no wildcard and no address",
+  });
+const hosts = z.array(host).min(1).max(100);
+const orderBody: z.ZodType<OrderRequest> = z.strictObject({
+  hosts: hosts.optional(),
+  directory: z
+    .url({ protocol: /^https$/ })
+    .max(2_048)
+    .optional(),
+  roots: part,
+  email: z.email().max(254).optional(),
+  agreesToTerms: z.boolean(),
+});
+
+const NOTHING = { putOperators: [], removeOperators: [], removeTokens: [] };
+
+export function credentialRoutes(deps: CredentialRoutesDeps) {
+  const { store, mesh, secrets: book, clock } = deps;
+  return new Hono<OperatorEnv>()
+    .get("/v1/credentials", async (c) => {
+      const credentials = book.views(await store.state(), clock.wallMs());
+      return c.json({ credentials } satisfies CredentialsResponse);
+    })
+    .put("/v1/credentials/:name", bounded(BODY_BYTES_MAX), async (c) => {
+      const body = await readOperatorsBody(c, credentialBody);
+      if (!body.ok) return body.error;
+      const name = c.req.param("name");
+      if (!CREDENTIAL_NAME.test(name)) return refuse(c, 400, ...BAD_NAME);
+      const by = { who: c.get("operator"), atMs: clock.wallMs() };
+      const checked = checkCredential(body.value, by.atMs);
+      if (!checked.ok) return refuse(c, 400, "invalid_credential", checked.error);
+      const { warnings, ...kept } = checked.value;
+      const put = await replace(deps, name, by, book.seal(secretOf(name), { ...kept, ...by }));
+      if (!put.ok) return refuse(c, 409, ...TOO_MANY);
+      const credential = book
+        .views(await store.state(), clock.wallMs())
+        .find((one) => one.name === name);
+      if (credential === undefined) return refuse(c, 409, ...DELETED);
+      return c.json({ credential, isNew: put.value, warnings } satisfies CredentialResponse);
+    })
+    .post("/v1/credentials/:name/order", bounded(BODY_BYTES_MAX), (c) => order(c, deps))
+    .delete("/v1/credentials/:name", async (c) => {
+      const name = c.req.param("name");
+      const by = { who: c.get("operator"), atMs: clock.wallMs() };
+      const deleted = await mesh.changeAccess<"not_found">(({ secrets }) => {
+        const removeSecrets = allOf(name, secrets);
+        if (removeSecrets.length === 0) return err("not_found");
+        return ok({ ...NOTHING, removeSecrets, what: [`delete secret ${name}`], ...by });
+      });
+      if (deleted.ok) return c.json({});
+      return refuse(c, 404, "not_found", `there is no secret ${JSON.stringify(name)}`, {
+        next: "`meshctl secret list` shows them",
+      });
+    });
+}
+
+const BAD_NAME = ["invalid_name", "the name must be of a-z, 0-9, `-` and `.`"] as const;
+const TOO_MANY = [
+  "too_many",
+  `there are ${CREDENTIALS_MAX} secrets already: \`meshctl secret list\` shows those that no host needs`,
+] as const;
+const DELETED = ["conflict", "another operator deleted it meanwhile"] as const;
+
+interface By {
+  readonly who: string;
+  readonly atMs: number;
+}
+
+/** The stored form of a credential. */
+const allOf = (name: string, secrets: readonly SealedSecret[]): string[] =>
+  secrets
+    .map((one) => one.name)
+    .filter(
+      (one) =>
+        one === secretOf(name) || one === orderOf(name) || one.startsWith(challengeOf(name, "")),
+    );
+
+/** By a certificate that operators replace, or by an order. True: there was none. */
+async function replace(
+  { mesh }: CredentialRoutesDeps,
+  name: string,
+  by: By,
+  secret: SealedSecret,
+): Promise<Result<boolean, "too_many">> {
+  let isNew = false;
+  const put = await mesh.changeAccess<"too_many">(({ secrets }) => {
+    const before = allOf(name, secrets);
+    isNew = before.length === 0;
+    if (isNew && secrets.filter((one) => !isLoginSecret(one)).length >= CREDENTIALS_MAX)
+      return err("too_many");
+    // A certificate goes on until the ordered one is there.
+    const removeSecrets = before.filter((one) => one !== secretOf(name));
+    const what = [`${isNew ? "create" : "replace"} secret ${name}`];
+    return ok({ ...NOTHING, removeSecrets, putSecrets: [secret], what, ...by });
+  });
+  return put.ok ? ok(isNew) : put;
+}
+
+async function order(c: Context<OperatorEnv>, deps: CredentialRoutesDeps): Promise<Response> {
+  const { store, secrets: book, orders, clock } = deps;
+  const body = await readOperatorsBody(c, orderBody);
+  if (!body.ok) return body.error;
+  const name = c.req.param("name") ?? "";
+  if (!CREDENTIAL_NAME.test(name)) return refuse(c, 400, ...BAD_NAME);
+  const { directory = LETS_ENCRYPT, roots, agreesToTerms, ...wanted } = body.value;
+  const server = { directory, roots };
+  const state = await store.state();
+  const named = wanted.hosts ?? gatewayHostsOf(name, state.resources);
+  const flaw = named.length === 0 ? NO_HOSTS : flawOf(named);
+  if (flaw !== undefined)
+    return refuse(c, 400, "invalid_hosts", flaw, { next: "name them by --host" });
+  if (!agreesToTerms) {
+    const terms = await termsOf(server).catch((cause: unknown) => `${directory}: ${String(cause)}`);
+    return refuse(c, 409, "terms_not_agreed", `the authority has terms of service: ${terms}`, {
+      next: "read them; --agree-to-terms says that you agree",
+    });
+  }
+  const { authorities } = book.read<Kept>(state.secrets, secretOf(name)) ?? {};
+  const by = { who: c.get("operator"), atMs: clock.wallMs() };
+  const sealed = book.seal(orderOf(name), { ...wanted, server, authorities, isFirst: true, ...by });
+  const put = await replace(deps, name, by, sealed);
+  if (!put.ok) return refuse(c, 409, ...TOO_MANY);
+  void orders.look();
+  const credential = book
+    .views(await store.state(), clock.wallMs())
+    .find((one) => one.name === name);
+  if (credential === undefined) return refuse(c, 409, ...DELETED);
+  const warnings = servesPort80(state.resources) ? [] : [NO_PORT];
+  return c.json({ credential, isNew: put.value, warnings } satisfies CredentialResponse);
+}
+
+const NO_HOSTS = "no Gateway names this credential yet, so its hosts are not known";
+const NO_PORT =
+  "no Gateway serves port 80 with protocol HTTP, where the authority asks: add such a server (`httpsRedirect: true` may be all that it does)";
+
+function flawOf(named: readonly string[]): string | undefined {
+  const checked = hosts.safeParse(named);
+  if (checked.success) return undefined;
+  const [{ path, message } = { path: [], message: "" }] = checked.error.issues;
+  return `${named[Number(path[0])] ?? "the list"} ${message}`;
+}
+
+const servesPort80 = (resources: MeshState["resources"]): boolean =>
+  edgeGateways(resources)
+    .flatMap(({ servers }) => servers)
+    .some(({ port }) => port.number === 80 && saysHttp(port.protocol));

@@ -1,0 +1,123 @@
+// Why a call is refused, or would be, for operators.
+import { type Context, Hono } from "hono";
+import * as z from "zod";
+import { mayTap, tapperOf } from "../../../agent/api/operator/roles.ts";
+import type { DecisionAnswer } from "../../../agent/api/session/decisions.ts";
+import type {
+  ExplainAnswer,
+  ExplainQuestion,
+  ExplainRefusal,
+} from "../../../agent/api/session/explain.ts";
+import { err, type Result } from "../../../agent/base/result.ts";
+import { answerQuestion } from "../../../agent/policy/explain/query.ts";
+import type { Mesh } from "../../changes/mesh.ts";
+import { namespaceOf } from "../../diagnose/denial-view.ts";
+import { meshDirectory } from "../../diagnose/explain-mesh.ts";
+import { findDecision } from "../../diagnose/find-decision.ts";
+import { inert } from "../../diagnose/recall.ts";
+import { withoutHeaderValues } from "../../model/redact.ts";
+import type { OtherServers } from "../../peers/other-servers.ts";
+import type { Hub } from "../../push/hub.ts";
+import { auditReading, type CallAuditDeps } from "../call-audit.ts";
+import { BODY_BYTES_MAX, bounded, readBody, refuse } from "../errors.ts";
+import type { OperatorEnv } from "../require-operator.ts";
+
+export interface ExplainDeps {
+  readonly hub: Hub;
+  readonly mesh: Pick<Mesh, "settings">;
+}
+
+const name = z.string().min(1).max(1_024);
+const question = z.strictObject({
+  from: name,
+  to: name,
+  port: z.int().min(1).max(65_535).optional(),
+  method: z.string().max(128).optional(),
+  path: z.string().max(8_192).optional(),
+  host: z.string().max(1_024).optional(),
+  headers: z
+    .array(z.tuple([z.string().max(256), z.string().max(8_192)]))
+    .max(100)
+    .optional(),
+  address: z.string().max(64).optional(),
+  serverName: z.string().max(255).optional(),
+  isTcp: z.boolean().optional(),
+});
+
+const STATUS = {
+  unknown_name: 404,
+  ambiguous_name: 409,
+  no_such_port: 404,
+  not_here: 404,
+  invalid_question: 400,
+} as const satisfies Record<ExplainRefusal["code"], number>;
+
+interface ExplainRoutesDeps extends ExplainDeps, Pick<CallAuditDeps, "limits" | "clock"> {
+  readonly mesh: ExplainDeps["mesh"] & CallAuditDeps["mesh"];
+  readonly others: OtherServers;
+}
+
+export function explainRoutes(deps: ExplainRoutesDeps) {
+  return new Hono<OperatorEnv>()
+    .get("/v1/decisions/:id", (c) => showDecision(c, deps, c.req.param("id")))
+    .post("/v1/explain", bounded(BODY_BYTES_MAX), async (c) => {
+      const body = await readBody(c, question);
+      if (!body.ok) return body.error;
+      const answer = answered(c, deps, body.value);
+      return answer.ok ? c.json(answer.value) : answer.error;
+    });
+}
+
+const WITHOUT_ROLE =
+  "ask an admin for the role. `meshctl explain --from CALLER --to CALLED` tests a call without it";
+
+/** A decision is a single call, and ids are counted, so a reader could list them. It needs the role and the audit record of a tap. */
+async function showDecision(
+  c: Context<OperatorEnv>,
+  deps: ExplainRoutesDeps,
+  id: string,
+): Promise<Response> {
+  const found = await findDecision({ ...deps, mesh: deps.mesh.settings }, id);
+  if (!found.ok) {
+    const { code, message, next } = found.error;
+    return refuse(c, code === "invalid_id" ? 400 : 404, code, message, { next });
+  }
+  const namespace = namespaceOf(found.value.record);
+  if (!mayTap(c.get("roles"), namespace)) {
+    const message = `this call needs the role ${inert(tapperOf(namespace))} or admin`;
+    return refuse(c, 403, "forbidden", message, { next: WITHOUT_ROLE });
+  }
+  const refusal = await auditReading(c, c.get("operator"), deps);
+  return refusal ?? c.json(found.value satisfies DecisionAnswer);
+}
+
+/** For the dashboard's graph: only who calls whom, as a URL names them. */
+export function explainEdge(c: Context, deps: ExplainDeps): Response {
+  const answer = answerBody(c, deps, c.req.query());
+  if (!answer.ok) return answer.error;
+  const results = answer.value.results.map(({ hosts, explanation }) => ({
+    hosts,
+    explanation: { ...explanation, steps: explanation.steps.map(withoutHeaderValues) },
+  }));
+  return c.json({ ...answer.value, results } satisfies ExplainAnswer);
+}
+
+/** Checks `body` as POST /v1/explain does, and answers it. The message of a malformed field begins with the field's name. */
+export function answerBody(c: Context, deps: ExplainDeps, body: unknown): Answered {
+  const asked = question.safeParse(body);
+  if (asked.success) return answered(c, deps, asked.data);
+  const [issue] = asked.error.issues;
+  return err(refuse(c, 400, "invalid_question", `${String(issue?.path[0])}: ${issue?.message}`));
+}
+
+type Answered = Result<ExplainAnswer, Response>;
+
+function answered(c: Context, { hub, mesh }: ExplainDeps, asked: ExplainQuestion): Answered {
+  const { latest } = hub;
+  if (latest === undefined)
+    return err(refuse(c, 503, "no_version", "nothing is published yet", { next: "ask again" }));
+  const answer = answerQuestion(meshDirectory(latest, mesh.settings), asked);
+  if (answer.ok) return answer;
+  const { code, message, next } = answer.error;
+  return err(refuse(c, STATUS[code], code, message, { next }));
+}

@@ -1,0 +1,58 @@
+// Who calls whom, for operators: a window of the edge history as nodes and edges.
+import { Hono } from "hono";
+import {
+  EDGE_REPORT_INTERVAL_MS,
+  type GraphView,
+  WINDOW_SECONDS_DEFAULT,
+  WINDOW_SECONDS_MAX,
+  WINDOW_SECONDS_MIN,
+} from "../../../agent/api/session/edges.ts";
+import type { Clock } from "../../../agent/base/clock.ts";
+import { err, ok, type Result } from "../../../agent/base/result.ts";
+import { NO_FACTS } from "../../model/mesh-index.ts";
+import type { Hub } from "../../push/hub.ts";
+import { graphOf } from "../../traffic/edge-graph.ts";
+import type { EdgeHistory } from "../../traffic/edge-history.ts";
+import { windowBefore } from "../../traffic/edge-record.ts";
+import type { MeshTraffic } from "../../traffic/mesh-traffic.ts";
+import { refuse } from "../errors.ts";
+import type { Bindings } from "../peer.ts";
+
+export interface GraphDeps {
+  readonly hub: Hub;
+  readonly edges: EdgeHistory;
+  readonly traffic: MeshTraffic;
+  readonly clock: Clock;
+}
+
+/** Of all servers. `connected`: the hosts with a session at one of them. */
+export async function graphNow(
+  { hub, traffic, clock }: Omit<GraphDeps, "edges">,
+  windowSeconds: number,
+  by: "service" | "workload",
+): Promise<{ graph: GraphView; connected: number }> {
+  const nowMs = clock.wallMs();
+  const whole = await traffic.read(
+    windowBefore(nowMs, windowSeconds * 1_000, EDGE_REPORT_INTERVAL_MS),
+  );
+  const graph = graphOf(whole, hub.latest?.facts ?? NO_FACTS, { nowMs, windowSeconds, by });
+  return { graph, connected: whole.connected.size };
+}
+
+export function parseWindow(text: string | undefined): Result<number, string> {
+  const seconds = text === undefined ? WINDOW_SECONDS_DEFAULT : Number(text);
+  return Number.isInteger(seconds) && seconds >= WINDOW_SECONDS_MIN && seconds <= WINDOW_SECONDS_MAX
+    ? ok(seconds)
+    : err(`window must be whole seconds from ${WINDOW_SECONDS_MIN} to ${WINDOW_SECONDS_MAX}`);
+}
+
+export function graphRoutes(deps: GraphDeps) {
+  return new Hono<{ Bindings: Bindings }>().get("/v1/graph", async (c) => {
+    const window = parseWindow(c.req.query("window"));
+    if (!window.ok) return refuse(c, 400, "invalid_window", window.error);
+    const by = c.req.query("by") ?? "service";
+    if (by !== "service" && by !== "workload")
+      return refuse(c, 400, "invalid_by", "by must be service or workload");
+    return c.json((await graphNow(deps, window.value, by)).graph satisfies GraphView);
+  });
+}

@@ -1,0 +1,59 @@
+// Warnings in `meshctl status` about scaling groups. Each names a condition that otherwise shows only at the next scale-out.
+import type { MeshStatus } from "../../../agent/api/operator/operator-api.ts";
+import type { Clock } from "../../../agent/base/clock.ts";
+import { isUsable } from "../../auth/operator-access.ts";
+import type { AbsentHosts } from "../../controllers/absent-hosts.ts";
+import { clashesIn } from "../../model/selected-hosts.ts";
+import type { HostRecord, MeshState, TokenRecord } from "../../store/store.ts";
+import { sizeOfGroup } from "./tokens.ts";
+
+/** A group is reported this long before its last token ends, but only in the last quarter of that token's life. */
+const WARNED_BEFORE_MS = 14 * 86_400_000;
+
+export function groupWarnings(
+  state: MeshState,
+  tokens: readonly TokenRecord[],
+  { absent, clock }: { readonly absent: AbsentHosts; readonly clock: Clock },
+): Pick<MeshStatus, "groupWarnings"> {
+  const usable = tokens.filter((token) => isUsable(token, clock.wallMs()));
+  const groups = new Set([...usable, ...state.hosts].flatMap(({ group }) => group?.name ?? []));
+  const clashes = new Map(clashesIn(state).map((one) => [`${one.winner} ${one.loser}`, one]));
+  const { length: held } = absent.held;
+  const warnings = [
+    ...[...groups].sort().flatMap((name) => {
+      const own = usable.filter(({ group }) => group?.name === name);
+      return aboutGroup(name, own, state.hosts, clock.wallMs());
+    }),
+    ...[...clashes.values()].map(
+      ({ host, winner, loser }) =>
+        `${loser} does not run on host ${host}, because ${winner} has the same processes there`,
+    ),
+    ...(held === 0
+      ? []
+      : [
+          `most hosts are away, so the removal of ${held} is held: check the server's network, or run \`meshctl host prune\` if they are gone`,
+        ]),
+  ];
+  return warnings.length === 0 ? {} : { groupWarnings: warnings };
+}
+
+function aboutGroup(
+  name: string,
+  tokens: readonly TokenRecord[],
+  hosts: readonly HostRecord[],
+  nowMs: number,
+): string[] {
+  const create = `\`meshctl token create --group ${name}\` makes a new one`;
+  const [last] = [...tokens].sort((a, b) => b.expiresAtMs - a.expiresAtMs);
+  if (last === undefined) return [`group ${name} has no valid token, so it cannot grow: ${create}`];
+  const { expiresAtMs, createdAtMs } = last;
+  const endsSoon =
+    expiresAtMs - nowMs < Math.min(WARNED_BEFORE_MS, (expiresAtMs - createdAtMs) / 4);
+  const date = `${new Date(expiresAtMs).toISOString().slice(0, 16).replace("T", " ")} UTC`;
+  const size = sizeOfGroup(name, hosts);
+  const isFull = tokens.every(({ group }) => size >= (group?.hostsMax ?? 0));
+  return [
+    ...(endsSoon ? [`the last token of group ${name} ends on ${date}: ${create}`] : []),
+    ...(isFull ? [`group ${name} is full with ${size} hosts: no further host can join`] : []),
+  ];
+}

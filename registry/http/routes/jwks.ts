@@ -1,0 +1,65 @@
+// Keys of token issuers for hosts that cannot reach them. Only URLs that a RequestAuthentication of the mesh leads to are asked: no host can
+// make the server fetch anything else.
+import { Hono } from "hono";
+import * as z from "zod";
+import { readRequestAuthentication } from "../../../agent/api/resource.ts";
+import type { PublicKey } from "../../../agent/api/security/jwks.ts";
+import type { Clock } from "../../../agent/base/clock.ts";
+import type { Result } from "../../../agent/base/result.ts";
+import { fetchKeys } from "../../../agent/pki/fetch-keys.ts";
+import { keyUrlsOf } from "../../../agent/policy/compile/workloads/request-authentication.ts";
+import type { Issuer } from "../../ca/issuer.ts";
+import type { Store } from "../../store/store.ts";
+import { BODY_BYTES_MAX, bounded, readBody, refuse } from "../errors.ts";
+import { hostOf } from "../host-of.ts";
+import type { Bindings } from "../peer.ts";
+
+interface IssuerKeysDeps {
+  readonly store: Store;
+  readonly issuer: Issuer;
+  readonly clock: Clock;
+}
+
+type Fetched = Promise<Result<readonly PublicKey[], string>>;
+
+/** Shorter than hosts wait for an answer. */
+const TIMEOUT_MS = 8_000;
+/** Hosts that ask within this share one answer. Longer, and a new key would be known that much later. */
+const KEPT_MS = 2_000;
+
+const keysBody = z.object({ url: z.string().max(2_400) });
+
+export function issuerKeyRoutes({ store, issuer, clock }: IssuerKeysDeps) {
+  const fetched = new Map<string, { readonly keys: Fetched; readonly atMs: number }>();
+  const keysOf = (url: string): Fetched => {
+    const nowMs = clock.nowMs();
+    for (const [one, { atMs }] of fetched) if (atMs + KEPT_MS < nowMs) fetched.delete(one);
+    const known = fetched.get(url);
+    if (known !== undefined) return known.keys;
+    const keys = fetchKeys(url, { timeoutMs: TIMEOUT_MS, placesOf: () => [] });
+    fetched.set(url, { keys, atMs: nowMs });
+    return keys;
+  };
+  return new Hono<{ Bindings: Bindings }>().post(
+    "/v1/issuer-keys",
+    bounded(BODY_BYTES_MAX),
+    async (c) => {
+      const host = await hostOf(c.env.peer, issuer.trustDomain, store);
+      if (!host.ok) return refuse(c, 401, "not_a_host", host.error);
+      const body = await readBody(c, keysBody);
+      if (!body.ok) return body.error;
+      const { url } = body.value;
+      const { resources } = await store.state();
+      const isNamed = resources.some(
+        ({ document }) =>
+          document.kind === "RequestAuthentication" &&
+          keyUrlsOf(readRequestAuthentication(document)).includes(url),
+      );
+      if (!isNamed)
+        return refuse(c, 404, "unknown_issuer", "no RequestAuthentication leads to that URL");
+      const keys = await keysOf(url);
+      if (!keys.ok) return refuse(c, 502, "issuer_away", keys.error);
+      return c.json({ keys: keys.value });
+    },
+  );
+}

@@ -1,0 +1,134 @@
+// Requests to leave, for a host with a stated address. Two servers run their real routes and seats on one record and on virtual time.
+import { beforeEach, expect, test } from "bun:test";
+import { hostIdentity } from "../../../agent/api/schema/spiffe.ts";
+import type { ApiError } from "../../../agent/api/session/session.ts";
+import { SILENT_LOG } from "../../../agent/base/log.ts";
+import { ok } from "../../../agent/base/result.ts";
+import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
+import { verified } from "../../../test/support/server/linked-servers.ts";
+import { type Holder, Seats } from "../../push/clone-detector.ts";
+import type { HostRecord } from "../../store/store.ts";
+import { type AgentRoutesDeps, agentRoutes } from "./agents.ts";
+import { SESSION_UNLISTED_MS } from "./leave.ts";
+
+type Server = "a" | "b";
+const [STATED, SECOND, TRANSLATED, COPY] = ["10.0.0.1", "fd00::1", "203.0.113.7", "10.0.0.2"];
+const HOST: HostRecord = {
+  ...{ name: "vm1", serviceAccounts: [], joinedAtMs: 0 },
+  ...{ addresses: [STATED, SECOND], areAddressesPinned: true },
+};
+let record: HostRecord | undefined;
+let holders: Map<Server, Holder>;
+/** Servers that list a session of the host in Consul. Undefined: Consul is away. */
+let listed: Set<Server> | undefined;
+let clock: VirtualClock;
+
+beforeEach(() => {
+  [record, holders, listed, clock] = [HOST, new Map(), new Set(), new VirtualClock()];
+});
+
+function connect(server: Server, remoteAddress: string | undefined): void {
+  holders.set(server, { host: "vm1", remoteAddress, answers: async () => true });
+  listed?.add(server);
+}
+
+/** The agent has stopped. Its server lists the session for `lateMs` more. */
+function stop(server: Server, lateMs = 1_000): void {
+  holders.delete(server);
+  clock.after(lateMs, () => listed?.delete(server));
+}
+
+/** Returns `left`, or the code of the refusal. */
+async function leave(server: Server, remoteAddress: string | undefined): Promise<string> {
+  const seats = new Seats({
+    ...{ clock, log: SILENT_LOG, addressOf: () => STATED },
+    holderOf: () => holders.get(server),
+  });
+  const deps = {
+    issuer: { trustDomain: "mesh.test" },
+    store: { host: async () => record },
+    hub: { seats, recordOf: () => record },
+    mesh: {
+      removeHost: async () => {
+        record = undefined;
+        return ok({});
+      },
+    },
+    timers: {
+      after: (ms: number, task: () => void) => {
+        clock.after(ms, task);
+        clock.pass(ms);
+      },
+    },
+    isElsewhere: async () => {
+      if (listed === undefined) throw new Error("Consul is away");
+      return listed.has(server === "a" ? "b" : "a");
+    },
+  } as unknown as AgentRoutesDeps;
+  const peer = verified(hostIdentity("mesh.test", "vm1"));
+  const request = new Request("https://server/v1/self", { method: "DELETE" });
+  const answer = await agentRoutes(deps).fetch(request, { peer, remoteAddress });
+  expect(record === undefined).toBe(answer.ok);
+  return answer.ok ? "left" : ((await answer.json()) as ApiError).error.code;
+}
+
+test.each([STATED, TRANSLATED])(
+  "a copy removes its original, which calls from %s, at neither server",
+  async (original) => {
+    connect("a", original);
+    connect("b", COPY);
+    stop("b");
+    expect(await leave("b", COPY)).toBe("session_elsewhere");
+    expect(await leave("a", COPY)).toBe("serves_elsewhere");
+  },
+);
+
+test("a copy does not remove an original that moves to this server during the wait", async () => {
+  connect("a", STATED);
+  stop("a");
+  clock.after(500, () => connect("b", STATED));
+  expect(await leave("b", COPY)).toBe("serves_elsewhere");
+});
+
+test("a request that waited does not remove a new host of that name", async () => {
+  connect("a", TRANSLATED);
+  stop("a");
+  clock.after(500, () => {
+    record = { ...HOST, memberSinceMs: clock.wallMs() };
+  });
+  expect(await leave("b", TRANSLATED)).toBe("not_a_host");
+});
+
+test("a copy does not remove its original while the list of sessions cannot be read", async () => {
+  listed = undefined;
+  expect(await leave("b", COPY)).toBe("store_unavailable");
+});
+
+for (const from of [STATED, SECOND, TRANSLATED, undefined])
+  for (const server of ["a", "b"] as const) {
+    const name = `the host leaves from ${from ?? "loopback"} at server ${server}`;
+
+    test(`${name} at once, when its agent stopped long ago`, async () => {
+      const startMs = clock.nowMs();
+      expect(await leave(server, from)).toBe("left");
+      expect(clock.nowMs()).toBe(startMs);
+    });
+
+    test(`${name}, while server a still lists its ended session`, async () => {
+      connect("a", from);
+      stop("a");
+      expect(await leave(server, from)).toBe("left");
+    });
+  }
+
+test("the host leaves at its own server, when that is slow to unlist the session", async () => {
+  connect("a", TRANSLATED);
+  stop("a", 2 * SESSION_UNLISTED_MS);
+  expect(await leave("b", TRANSLATED)).toBe("session_elsewhere");
+  expect(await leave("a", TRANSLATED)).toBe("left");
+});
+
+test("the host leaves from a stored address, while its copy has a session at another server", async () => {
+  connect("b", COPY);
+  expect(await leave("a", SECOND)).toBe("left");
+});

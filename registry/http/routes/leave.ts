@@ -1,0 +1,73 @@
+// A host's request to leave the mesh. A copy of its machine has the same certificate, and must not remove the original (record 43).
+import type { Context } from "hono";
+import type { LeaveResponse } from "../../../agent/api/session/session.ts";
+import type { Timers } from "../../../agent/base/clock.ts";
+import type { Issuer } from "../../ca/issuer.ts";
+import type { Mesh } from "../../changes/mesh.ts";
+import type { Claimant } from "../../push/clone-detector.ts";
+import type { Hub } from "../../push/hub.ts";
+import type { Store } from "../../store/store.ts";
+import { refuse } from "../errors.ts";
+import { hostOf, NOT_A_MEMBER } from "../host-of.ts";
+import type { Bindings } from "../peer.ts";
+
+/** Servers publish their sessions every second, so an ended one is usually unlisted after this time. `meshctl leave` waits 5 s for its answer. */
+export const SESSION_UNLISTED_MS = 2_500;
+
+interface LeaveDeps {
+  readonly store: Store;
+  readonly mesh: Mesh;
+  readonly hub: Hub;
+  readonly issuer: Issuer;
+  readonly timers: Timers;
+  /** Another server of this mesh has a session of the host. Rejects when the store is away. */
+  isElsewhere(host: string): Promise<boolean>;
+}
+
+/** Removes the sender's host, unless the sender may be a copy of it. */
+export async function leave(
+  c: Context<{ Bindings: Bindings }>,
+  deps: LeaveDeps,
+  hasWaited = false,
+): Promise<Response> {
+  const { peer, remoteAddress } = c.env;
+  const host = await hostOf(peer, deps.issuer.trustDomain, deps.store);
+  if (!host.ok) return refuse(c, 401, "not_a_host", host.error);
+  const { name, addresses, areAddressesPinned } = host.value;
+  const servesAt = await servesElsewhere(deps, { host: name, remoteAddress });
+  if (servesAt !== undefined)
+    return refuse(c, 409, "serves_elsewhere", `${name} serves at ${servesAt}, not here`, {
+      next: `run \`meshctl leave\` there, or let an operator run \`meshctl expel ${name}\``,
+    });
+  // A host need not call from its stated address. But it stops its agent before it leaves, so a session that lasts is another machine's.
+  if (areAddressesPinned && remoteAddress !== undefined && !addresses.includes(remoteAddress)) {
+    const isElsewhere = await deps.isElsewhere(name).catch(() => undefined);
+    if (isElsewhere === undefined)
+      return refuse(c, 503, "store_unavailable", "cannot read other servers' sessions from Consul");
+    if (isElsewhere && hasWaited)
+      return refuse(c, 409, "session_elsewhere", `another server has a session of ${name}`);
+    if (isElsewhere) {
+      await new Promise<void>((resolve) => deps.timers.after(SESSION_UNLISTED_MS, resolve));
+      return leave(c, deps, true); // All checks again: the session may have moved here, or the name to a new host.
+    }
+  }
+  const removed = await deps.mesh.removeHost(name, `host/${name}`);
+  if (removed.ok) return c.json({ host: name } satisfies LeaveResponse);
+  return removed.error.code === "not_found"
+    ? refuse(c, 401, "not_a_host", NOT_A_MEMBER)
+    : refuse(c, 409, removed.error.code, "others change the mesh all the time: try again");
+}
+
+/** Where the host's agent is, if not where this request comes from: a copy of a machine must not take its original out of the mesh. */
+async function servesElsewhere(
+  { hub, isElsewhere }: LeaveDeps,
+  who: Claimant,
+): Promise<string | undefined> {
+  const here = hub.seats.servesElsewhere(who);
+  const record = hub.recordOf(who.host);
+  const [stored = who.remoteAddress] = record?.addresses ?? [];
+  if (here !== undefined || stored === who.remoteAddress) return here;
+  if (record?.areAddressesPinned === true) return undefined; // leave() checks these.
+  // With Consul away nothing can be removed anyway, and that is told in its place.
+  return (await isElsewhere(who.host).catch(() => false)) ? stored : undefined;
+}

@@ -1,0 +1,307 @@
+// What operators ask: every route here needs an operator's token.
+
+import { type Context, Hono } from "hono";
+import * as z from "zod";
+import { CHANGE_ID } from "../../../agent/api/operator/audit.ts";
+import {
+  type ApplyResponse,
+  type DeleteResponse,
+  type ExpelResponse,
+  type HostStatus,
+  type ListResponse,
+  type LoginResponse,
+  type MeshStatus,
+  OPERATOR_BODY_BYTES_MAX,
+  type SeenAt,
+  type SourceStatus,
+  type ValidateResponse,
+} from "../../../agent/api/operator/operator-api.ts";
+import { isAdmin, type Role, writtenBy } from "../../../agent/api/operator/roles.ts";
+import {
+  type MemberReport,
+  type MembersAnswer,
+  SERVER_MEMBER,
+  wrongClockOf,
+} from "../../../agent/api/session/gossip.ts";
+import { withoutProviderHeaders } from "../../../agent/api/telemetry/provider-headers.ts";
+import { laterCheck } from "../../auth/later-changes.ts";
+import { isUsable } from "../../auth/operator-access.ts";
+import { rolesOf } from "../../auth/operator-token.ts";
+import { writerCheck } from "../../auth/writer-rules.ts";
+import type { ApplyRequest, Refusal } from "../../changes/mesh.ts";
+import { readChange, revealsSecrets } from "../../changes/undo-log.ts";
+import type { EditCheck } from "../../model/edits.ts";
+import type { OtherServers } from "../../peers/other-servers.ts";
+import type { Hub } from "../../push/hub.ts";
+import type { MeshState } from "../../store/store.ts";
+import { bounded, refuse } from "../errors.ts";
+import {
+  type DoorDeps,
+  type OperatorEnv,
+  onlyOperators,
+  readOperatorsBody,
+} from "../require-operator.ts";
+import { type AccessRoutesDeps, accessRoutes } from "./access.ts";
+import { type AdoptionDeps, adoptionRoutes } from "./adoption.ts";
+import { auditRoutes } from "./audit.ts";
+import { type CredentialRoutesDeps, credentialRoutes } from "./credentials.ts";
+import { explainRoutes } from "./explain.ts";
+import { grantRoutes } from "./grants.ts";
+import { type GraphDeps, graphRoutes } from "./graph.ts";
+import { groupWarnings } from "./group-warnings.ts";
+import { type HostRoutesDeps, hostRoutes } from "./hosts.ts";
+import { type OidcRoutesDeps, oidcRoutes } from "./oidc.ts";
+import { type RolloutRoutesDeps, rolloutRoutes } from "./rollouts.ts";
+import { tokenRoutes } from "./tokens.ts";
+import { upgradeRoutes } from "./upgrades.ts";
+import { type WatchRoutesDeps, watchRoutes } from "./watches.ts";
+
+export interface OperatorRoutesDeps
+  extends GraphDeps,
+    AccessRoutesDeps,
+    AdoptionDeps,
+    DoorDeps,
+    HostRoutesDeps,
+    OidcRoutesDeps,
+    CredentialRoutesDeps,
+    WatchRoutesDeps,
+    RolloutRoutesDeps {
+  /** The gossip pool as this server sees it. */
+  members(): readonly MemberReport[];
+  /** Where a host that keeps changing its address was seen last. */
+  restless(host: string): SeenAt | undefined;
+  sources(state: MeshState): readonly SourceStatus[];
+  readonly others: OtherServers;
+}
+
+const applyBody = z.strictObject({ documents: z.array(z.unknown()) });
+export function operatorRoutes(deps: OperatorRoutesDeps) {
+  return new Hono<OperatorEnv>()
+    .use("/v1/*", onlyOperators(deps))
+    .route("/", resourceRoutes(deps))
+    .route("/", meshRoutes(deps))
+    .route("/", accessRoutes(deps))
+    .route("/", oidcRoutes(deps))
+    .route("/", auditRoutes(deps))
+    .route("/", tokenRoutes(deps))
+    .route("/", grantRoutes(deps))
+    .route("/", hostRoutes(deps))
+    .route("/", adoptionRoutes(deps))
+    .route("/", credentialRoutes(deps))
+    .route("/", graphRoutes(deps))
+    .route("/", explainRoutes(deps))
+    .route("/", upgradeRoutes(deps))
+    .route("/", watchRoutes(deps))
+    .route("/", rolloutRoutes(deps));
+}
+
+/** A writer's change must stay within the role. An admin's change must leave the writers' resources within theirs. */
+async function checkFor(
+  roles: readonly Role[],
+  { store, people }: OperatorRoutesDeps,
+): Promise<EditCheck | undefined> {
+  if (!isAdmin(roles)) return writerCheck(roles);
+  const bindings = (await people.provider())?.bindings ?? [];
+  const all = [...(await store.operators()).map(rolesOf), ...bindings.map((one) => one.roles)];
+  const written = new Set(all.flatMap(writtenBy));
+  return written.size === 0 ? undefined : laterCheck(written);
+}
+
+function refuseChange(c: Context<OperatorEnv>, refusal: Refusal): Response {
+  const { code, problems } = refusal;
+  if (code === "forbidden" && isAdmin(c.get("roles")))
+    return refuse(c, 409, "exceeds_writers_role", EXCEEDS, { problems, next: EDIT_OR_FORCE });
+  const next = code === "agents_cannot_run" ? { next: UPGRADE_OR_FORCE } : {};
+  return refuse(c, ...wordsOf(refusal), { problems, ...next });
+}
+
+async function applyAs(
+  c: Context<OperatorEnv>,
+  deps: OperatorRoutesDeps,
+  change: Pick<ApplyRequest, "documents" | "undoes">,
+): Promise<Response> {
+  const isDryRun = c.req.query("dryRun") === "1";
+  const isForced = c.req.query("force") === "1";
+  const [who, roles] = [c.get("operator"), c.get("roles")];
+  // A reader's dry run is a diff: a warning about each resource would only be noise.
+  const isUnchecked = isAdmin(roles) ? isForced : isDryRun && writtenBy(roles).length === 0;
+  const check = isUnchecked ? undefined : await checkFor(roles, deps);
+  const isByWriter = check !== undefined && !isAdmin(roles);
+  const applied = await deps.mesh.apply({
+    ...{ ...change, who, isDryRun, isForced, check, isByWriter },
+    ignoresProviderHeaders: !isAdmin(roles),
+  });
+  if (!applied.ok) return refuseChange(c, applied.error);
+  if (isByWriter && !isDryRun)
+    deps.limits.wrote(
+      who,
+      applied.value.results.filter((one) => one.change !== "unchanged").length,
+    );
+  return c.json(applied.value satisfies ApplyResponse);
+}
+
+async function undo(c: Context<OperatorEnv>, deps: OperatorRoutesDeps): Promise<Response> {
+  const [id, version, check] = CHANGE_ID.exec(c.req.param("id") ?? "") ?? [];
+  const undoes = version === undefined ? undefined : await readChange(Number(version), deps);
+  if (undoes === undefined || (check !== undefined && undoes.id !== id))
+    return refuse(c, 404, "not_found", "the audit of this mesh has no such change", {
+      next: "check the mesh with `meshctl whoami`, and the version with `meshctl audit`",
+    });
+  if (undoes.edits.length === 0)
+    return refuse(c, 409, "not_kept", `version ${version} cannot be undone`, { next: NOT_KEPT });
+  if (!isAdmin(c.get("roles")) && revealsSecrets(undoes, c.get("operator"), deps.clock.wallMs()))
+    return refuse(c, 403, "forbidden", REVEALS, { next: "apply your own files, or ask an admin" });
+  const documents = undoes.edits.flatMap(({ before }) => before ?? []);
+  return applyAs(c, deps, { documents, undoes });
+}
+
+function resourceRoutes(deps: OperatorRoutesDeps) {
+  const { store, mesh } = deps;
+  return new Hono<OperatorEnv>()
+    .post("/v1/apply", bounded(OPERATOR_BODY_BYTES_MAX), async (c) => {
+      const body = await readOperatorsBody(c, applyBody);
+      return body.ok ? applyAs(c, deps, body.value) : body.error;
+    })
+    .post("/v1/changes/:id/undo", (c) => undo(c, deps))
+    .post("/v1/validate", bounded(OPERATOR_BODY_BYTES_MAX), async (c) => {
+      const body = await readOperatorsBody(c, applyBody);
+      if (!body.ok) return body.error;
+      const ignoresProviderHeaders = !isAdmin(c.get("roles"));
+      const problems = await mesh.validate(body.value.documents, { ignoresProviderHeaders });
+      return c.json({ problems } satisfies ValidateResponse);
+    })
+    .get("/v1/resources", async (c) => {
+      const { kind, namespace, name } = c.req.query();
+      const { version, resources } = await store.state();
+      const chosen = resources
+        .map(({ document }) => document)
+        .filter(
+          (document) =>
+            (kind === undefined || document.kind === kind) &&
+            (namespace === undefined || document.metadata.namespace === namespace) &&
+            (name === undefined || document.metadata.name === name),
+        );
+      const shown = isAdmin(c.get("roles")) ? chosen : chosen.map(withoutProviderHeaders);
+      return c.json({ version, resources: shown } satisfies ListResponse);
+    })
+    .delete("/v1/resources/:apiVersion/:kind/:namespace/:name", async (c) => {
+      const roles = c.get("roles");
+      const isUnchecked = isAdmin(roles) && c.req.query("force") === "1";
+      const check = isUnchecked ? undefined : await checkFor(roles, deps);
+      const removed = await mesh.remove(c.req.param(), c.get("operator"), check);
+      if (!removed.ok) return refuseChange(c, removed.error);
+      const { epoch, version } = removed.value;
+      return c.json({ epoch, version } satisfies DeleteResponse);
+    });
+}
+
+function meshRoutes(deps: OperatorRoutesDeps) {
+  const { mesh } = deps;
+  return new Hono<OperatorEnv>()
+    .delete("/v1/hosts/:name", async (c) => {
+      const name = c.req.param("name");
+      const token = await validGroupTokenOf(name, deps);
+      const removed = await mesh.removeHost(name, c.get("operator"));
+      if (removed.ok) {
+        const { epoch, version } = removed.value;
+        return c.json({ epoch, version, ...token } satisfies ExpelResponse);
+      }
+      if (removed.error.code !== "not_found") return refuse(c, ...wordsOf(removed.error));
+      return refuse(c, 404, "not_found", `no host ${JSON.stringify(name)} has joined`, {
+        next: "`meshctl status` lists them",
+      });
+    })
+    .post("/v1/login", (c) => c.json(c.get("self") satisfies LoginResponse))
+    .get("/v1/status", async (c) => c.json(await statusOf(deps)))
+    .get("/v1/members", (c) =>
+      c.json({ observer: SERVER_MEMBER, members: deps.members() } satisfies MembersAnswer),
+    );
+}
+
+async function validGroupTokenOf(
+  host: string,
+  { store, clock }: OperatorRoutesDeps,
+): Promise<Pick<ExpelResponse, "validGroupToken">> {
+  const id = (await store.host(host))?.group?.tokenId;
+  if (id === undefined) return {};
+  const { tokens } = await store.access();
+  const token = tokens.find(({ secretSha256 }) => secretSha256.startsWith(id));
+  return token !== undefined && isUsable(token, clock.wallMs()) ? { validGroupToken: id } : {};
+}
+
+async function statusOf(deps: OperatorRoutesDeps): Promise<MeshStatus> {
+  const { store } = deps;
+  const state = await store.state();
+  const { epoch, version } = state;
+  const [sources, taskWarnings] = [deps.sources(state), deps.mesh.taskWarnings(state)];
+  return {
+    epoch,
+    version,
+    ...(sources.length === 0 ? {} : { sources }),
+    ...(taskWarnings.length === 0 ? {} : { taskWarnings }),
+    ...deps.secrets.endingSoon(state, deps.clock.wallMs()),
+    ...groupWarnings(state, (await store.access()).tokens, deps),
+    hosts: hostStatuses(state, deps),
+  };
+}
+
+export function hostStatuses(
+  { epoch, hosts }: Pick<MeshState, "epoch" | "hosts">,
+  { hub, restless, members }: Pick<OperatorRoutesDeps, "hub" | "restless" | "members">,
+): HostStatus[] {
+  const clocks = new Map(members().map((member) => [member.name, wrongClockOf(member)]));
+  const statuses = new Map(hub.statuses().map((status) => [status.host, status]));
+  return hosts.map(({ name, addresses }): HostStatus => {
+    const status = statuses.get(name);
+    const nack = status?.nack;
+    const copies = hub.seats.copiesOf(name);
+    const seen = restless(name);
+    const clockAheadMs = clocks.get(name);
+    return {
+      name,
+      address: addresses[0],
+      isConnected: status?.isConnected ?? false,
+      agentVersion: status?.agentVersion || undefined,
+      ackedVersion: status?.acked?.epoch === epoch ? status.acked.version : undefined,
+      ...(nack === undefined ? {} : { nack: { version: nack.version, reasons: nack.reasons } }),
+      certificateExpiresAtMs: hub.certificateExpiryOf(name),
+      ...closedAt(hub, name),
+      ...(copies.length === 0 ? {} : { copies }),
+      ...(seen === undefined ? {} : { restless: seen }),
+      ...(clockAheadMs === undefined ? {} : { clockAheadMs }),
+    };
+  });
+}
+
+function closedAt({ latest }: Hub, host: string): Pick<HostStatus, "closed"> {
+  const closed = latest?.closedAt(host) ?? [];
+  return closed.length === 0 ? {} : { closed };
+}
+
+const NOT_KEPT =
+  "it changed no resource, is too large or too old, or was made by an older server: see `meshctl audit --changes`";
+const REVEALS =
+  "nothing was undone: it would restore values that the audit hides, such as headers. A writer may do that only for its own changes of the last hour";
+const EXCEEDS = "nothing was changed: resources that writers control depend on it";
+const EDIT_OR_FORCE = "change or delete those resources first, or skip this check with --force";
+const UPGRADE_OR_FORCE =
+  "upgrade those agents, or store it with `meshctl apply --force`: what they cannot enforce they then refuse";
+
+function wordsOf({
+  code,
+}: Refusal): [status: 400 | 403 | 404 | 409, code: string, message: string] {
+  switch (code) {
+    case "invalid_resource":
+      return [400, code, "nothing was applied: correct what the problems name"];
+    case "agents_cannot_run":
+      return [409, code, "nothing was applied: connected agents cannot enforce all of it"];
+    case "forbidden":
+      return [403, code, "nothing was changed: your roles do not allow all of it"];
+    case "not_found":
+      return [404, code, "there is no such resource: see `meshctl get`"];
+    case "changed_since":
+      return [409, code, "nothing was undone: undo the later changes first, the newest first"];
+    case "conflict":
+      return [409, code, "others kept changing the mesh meanwhile: try again"];
+  }
+}

@@ -1,0 +1,61 @@
+// Rollouts, for operators: how they stand, and to pause, promote or abort one.
+import { Hono } from "hono";
+import * as z from "zod";
+import {
+  ROLLOUT_ACTIONS,
+  type RolloutRequest,
+  type RolloutStatus,
+  type RolloutsResponse,
+  type RolloutView,
+} from "../../../agent/api/ironmesh/rollout-status.ts";
+import type { Clock } from "../../../agent/base/clock.ts";
+import { writerCheck } from "../../auth/writer-rules.ts";
+import type { Mesh } from "../../changes/mesh.ts";
+import { type Steer, steered } from "../../model/rollout-steps.ts";
+import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
+import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
+
+export interface RolloutRoutesDeps {
+  readonly mesh: Mesh;
+  readonly clock: Clock;
+  rollouts(): readonly RolloutView[];
+}
+
+const body: z.ZodType<RolloutRequest> = z.strictObject({ action: z.enum(ROLLOUT_ACTIONS) });
+
+export function rolloutRoutes({ mesh, clock, rollouts }: RolloutRoutesDeps) {
+  return new Hono<OperatorEnv>()
+    .get("/v1/rollouts", (c) => c.json({ rollouts: rollouts() } satisfies RolloutsResponse))
+    .post("/v1/rollouts/:namespace/:name", bounded(BODY_BYTES_MAX), async (c) => {
+      const asked = await readOperatorsBody(c, body);
+      if (!asked.ok) return asked.error;
+      const { namespace, name } = c.req.param();
+      const who = c.get("operator");
+      let status: RolloutStatus | undefined;
+      let objection = "others changed it meanwhile: try again";
+      const steer: Steer = (spec, before) => {
+        const wanted = { spec, status: before, who, nowMs: clock.wallMs() };
+        const next = steered(asked.value.action, wanted);
+        if (!next.ok) objection = next.error;
+        status = next.ok ? next.value : undefined;
+        return status;
+      };
+      const done = await mesh.steer(
+        `${namespace}/${name}`,
+        who,
+        steer,
+        writerCheck(c.get("roles")),
+      );
+      if (!done.ok && done.error.code === "forbidden")
+        return refuse(c, 403, "forbidden", "your roles do not allow changing this Rollout", {
+          problems: done.error.problems,
+        });
+      if (!done.ok && done.error.code === "not_found")
+        return refuse(c, 404, "not_found", `there is no Rollout ${namespace}/${name}`, {
+          next: "`meshctl rollout status` lists them",
+        });
+      if (!done.ok || status === undefined)
+        return refuse(c, 409, "not_possible", `Rollout ${namespace}/${name}: ${objection}`);
+      return c.json(status satisfies RolloutStatus);
+    });
+}

@@ -1,0 +1,127 @@
+// Join tokens, for one host or for a group: created, listed, revoked.
+import { type Context, Hono } from "hono";
+import * as z from "zod";
+import type {
+  RevokeTokenResponse,
+  TokenResponse,
+  TokensResponse,
+  TokenView,
+} from "../../../agent/api/operator/operator-api.ts";
+import { cidr, dnsLabel } from "../../../agent/api/schema/schema-parts.ts";
+import { isUsable, revokeToken } from "../../auth/operator-access.ts";
+import { makeJoinToken, TOKEN_TTL_DEFAULT_MS } from "../../ca/join-tokens.ts";
+import { removedFor } from "../../changes/host-changes.ts";
+import { type HostRecord, TOKEN_ID_CHARS, type TokenRecord } from "../../store/store.ts";
+import { BODY_BYTES_MAX, bounded, refuse } from "../errors.ts";
+import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
+import type { AccessRoutesDeps } from "./access.ts";
+import { hostLabels, removeAfterSeconds } from "./hosts.ts";
+
+/** As many as the gossip pool and the hub hold. */
+const GROUP_HOSTS_MAX = 10_000;
+const FROM_BLOCKS_MAX = 32;
+
+const tokenBody = z.strictObject({
+  host: z.string(),
+  serviceAccounts: z.array(z.string()),
+  ttlSeconds: z.number().default(TOKEN_TTL_DEFAULT_MS / 1000),
+  address: z.string().optional(),
+  labels: hostLabels.optional(),
+  removeAfterSeconds: removeAfterSeconds.optional(),
+  group: z
+    .strictObject({
+      name: dnsLabel,
+      hostsMax: z.int().min(1).max(GROUP_HOSTS_MAX),
+      from: z.array(cidr).min(1).max(FROM_BLOCKS_MAX).optional(),
+    })
+    .optional(),
+});
+
+export function tokenRoutes(deps: AccessRoutesDeps) {
+  const { store, clock } = deps;
+  return new Hono<OperatorEnv>()
+    .post("/v1/tokens", bounded(BODY_BYTES_MAX), (c) => create(c, deps))
+    .get("/v1/tokens", async (c) => {
+      const [{ tokens }, { hosts }] = [await store.access(), await store.state()];
+      const usable = tokens.filter((one) => isUsable(one, clock.wallMs()));
+      usable.sort((a, b) => a.createdAtMs - b.createdAtMs);
+      return c.json({ tokens: usable.map((one) => viewOf(one, hosts)) } satisfies TokensResponse);
+    })
+    .delete("/v1/tokens/:id", (c) => revoke(c, c.req.param("id"), deps));
+}
+
+async function create(c: Context<OperatorEnv>, deps: AccessRoutesDeps): Promise<Response> {
+  const { store, mesh, issuer, clock, servers } = deps;
+  const body = await readOperatorsBody(c, tokenBody);
+  if (!body.ok) return body.error;
+  const { host, serviceAccounts, address, labels, removeAfterSeconds: seconds, group } = body.value;
+  const made = makeJoinToken(
+    {
+      ...{ host, serviceAccounts, ttlMs: body.value.ttlSeconds * 1000 },
+      addresses: address === undefined ? [] : [address],
+      ...(labels === undefined ? {} : { labels }),
+      ...(seconds === undefined ? {} : { removeAfterMs: seconds * 1000 }),
+      ...(group === undefined ? {} : { group }),
+    },
+    {
+      servers: servers(),
+      caSha256: issuer.caSha256,
+      who: c.get("operator"),
+      nowMs: clock.wallMs(),
+      held: (await store.host(host))?.serviceAccounts ?? [],
+    },
+  );
+  if (!made.ok)
+    return refuse(c, 400, "invalid_grant", "this grant cannot be made", { problems: made.error });
+  await mesh.addToken(made.value.record, createdLine(made.value.record));
+  return c.json({ token: made.value.text } satisfies TokenResponse);
+}
+
+function createdLine({ host, group, serviceAccounts, secretSha256 }: TokenRecord): string {
+  const id = secretSha256.slice(0, TOKEN_ID_CHARS);
+  const token =
+    group === undefined
+      ? `join token for host ${host}`
+      : `token ${id} of group ${group.name} for hosts ${host}`;
+  return `create ${token}${serviceAccounts.length === 0 ? "" : ` with ${serviceAccounts.join(", ")}`}`;
+}
+
+/** Revokes first and expels second, so that no host joins in between. */
+async function revoke(
+  c: Context<OperatorEnv>,
+  id: string,
+  { store, mesh, clock }: AccessRoutesDeps,
+): Promise<Response> {
+  const who = c.get("operator");
+  const expels = c.req.query("expel") === "1";
+  const revoked = await mesh.changeAccess(revokeToken(id, { who, atMs: clock.wallMs() }));
+  const isMember = ({ group }: HostRecord): boolean => group?.tokenId === id;
+  const names = (await store.state()).hosts.filter(isMember).map(({ name }) => name);
+  if (!revoked.ok && !(expels && names.length > 0))
+    return refuse(c, 404, "not_found", "no unused join token has this id", {
+      next: "`meshctl token list` shows them; a host that joined by one leaves by `meshctl expel`",
+    });
+  if (!expels) return c.json({ remaining: names } satisfies RevokeTokenResponse);
+  const reasonOf = (host: HostRecord) => (isMember(host) ? `token ${id} is revoked` : undefined);
+  const expelled = await mesh.changeHosts(who, removedFor(reasonOf));
+  if (expelled.ok) return c.json({ remaining: [], expelled: names } satisfies RevokeTokenResponse);
+  return refuse(c, 409, expelled.error.code, "the token is revoked, but its hosts still remain", {
+    next: "run the same command again",
+    problems: expelled.error.problems,
+  });
+}
+
+export const sizeOfGroup = (name: string, hosts: readonly HostRecord[]): number =>
+  hosts.filter(({ group }) => group?.name === name).length;
+
+function viewOf(token: TokenRecord, hosts: readonly HostRecord[]): TokenView {
+  const { host, serviceAccounts, createdBy, createdAtMs, expiresAtMs } = token;
+  const { labels, removeAfterMs, group } = token;
+  return {
+    id: token.secretSha256.slice(0, TOKEN_ID_CHARS),
+    ...{ host, serviceAccounts, createdBy, createdAtMs, expiresAtMs },
+    ...(labels === undefined ? {} : { labels }),
+    ...(removeAfterMs === undefined ? {} : { removeAfterMs }),
+    ...(group === undefined ? {} : { group: { ...group, hosts: sizeOfGroup(group.name, hosts) } }),
+  };
+}

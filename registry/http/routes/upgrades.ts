@@ -1,0 +1,98 @@
+// Relays an operator's upgrade orders to agents (record 74). The server keeps no state of an upgrade: each agent keeps its own deadline.
+import { Hono } from "hono";
+import * as z from "zod";
+import { isHostName } from "../../../agent/api/session/join-token.ts";
+import {
+  type HostUpgrade,
+  TRAFFIC_WINDOW_SECONDS_MAX,
+  TRIAL_SECONDS_MAX,
+  TRIAL_SECONDS_MIN,
+  type UpgradesRequest,
+  type UpgradesResponse,
+} from "../../../agent/api/session/upgrades.ts";
+import { ok } from "../../../agent/base/result.ts";
+import type { Mesh } from "../../changes/mesh.ts";
+import { type Hub, SESSIONS_MAX } from "../../push/hub.ts";
+import { buildName } from "../../push/upgrade-message.ts";
+import { hostTraffic } from "../../traffic/host-traffic.ts";
+import { bounded } from "../errors.ts";
+import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
+import type { GraphDeps } from "./graph.ts";
+
+export interface UpgradeRoutesDeps extends GraphDeps {
+  readonly mesh: Mesh;
+}
+
+/** Holds an order for each of SESSIONS_MAX hosts. */
+const BODY_BYTES_MAX = 4_194_304;
+/** Hosts that one line of the audit names. */
+const AUDITED_HOSTS_MAX = 20;
+
+const host = z.string().refine(isHostName, "must be a host name");
+const order = z.discriminatedUnion("action", [
+  z.strictObject({ action: z.literal("report") }),
+  z.strictObject({
+    action: z.literal("try"),
+    build: buildName,
+    trialSeconds: z.int().min(TRIAL_SECONDS_MIN).max(TRIAL_SECONDS_MAX),
+  }),
+  z.strictObject({ action: z.literal("keep"), build: buildName }),
+  z.strictObject({ action: z.literal("revert") }),
+]);
+const ordersBody = z.strictObject({
+  orders: z.array(z.strictObject({ host, order })).max(SESSIONS_MAX),
+});
+const trafficBody = z.strictObject({
+  hosts: z.array(host).max(SESSIONS_MAX),
+  windowSeconds: z.int().min(5).max(TRAFFIC_WINDOW_SECONDS_MAX),
+});
+
+type Orders = UpgradesRequest["orders"];
+
+export function upgradeRoutes({ hub, mesh, edges, clock }: UpgradeRoutesDeps) {
+  return new Hono<OperatorEnv>()
+    .get("/v1/upgrades", async (c) => {
+      const hosts = hub.latest?.hosts ?? [];
+      const orders: Orders = hosts.map(({ name }) => ({ host: name, order: { action: "report" } }));
+      return c.json(await relay(hub, orders));
+    })
+    .post("/v1/upgrades", bounded(BODY_BYTES_MAX), async (c) => {
+      const body = await readOperatorsBody(c, ordersBody);
+      if (!body.ok) return body.error;
+      const what = auditLines(body.value.orders);
+      const change = { putOperators: [], removeOperators: [], removeTokens: [], what };
+      if (what.length > 0)
+        await mesh.changeAccess(() =>
+          ok({ ...change, who: c.get("operator"), atMs: clock.wallMs() }),
+        );
+      return c.json(await relay(hub, body.value.orders));
+    })
+    .post("/v1/upgrades/traffic", bounded(BODY_BYTES_MAX), async (c) => {
+      const body = await readOperatorsBody(c, trafficBody);
+      return body.ok ? c.json(hostTraffic(edges.records, body.value, clock.wallMs())) : body.error;
+    });
+}
+
+async function relay(hub: Hub, orders: Orders): Promise<UpgradesResponse> {
+  const services = new Map<string, Set<string>>();
+  for (const [service, endpoints] of hub.latest?.facts.endpoints ?? [])
+    for (const { host } of endpoints)
+      services.set(host, (services.get(host) ?? new Set<string>()).add(service));
+  const ask = async ({ host, order }: Orders[number]): Promise<HostUpgrade> => {
+    const answer = await hub.upgrade(host, order);
+    const outcome = answer.ok ? { report: answer.value } : { error: answer.error };
+    return { host, services: [...(services.get(host) ?? [])], ...outcome };
+  };
+  return { hosts: await Promise.all(orders.map(ask)) };
+}
+
+function auditLines(orders: Orders): string[] {
+  const changes = orders.filter(({ order }) => order.action !== "report");
+  return [...Map.groupBy(changes, ({ order }) => order.action)].map(([action, some]) => {
+    const hosts = some
+      .slice(0, AUDITED_HOSTS_MAX)
+      .map(({ host, order }) => ("build" in order ? `${host} (${order.build})` : host));
+    const more = some.length - hosts.length;
+    return `upgrade: ${action} on ${hosts.join(", ")}${more > 0 ? ` and ${more} more hosts` : ""}`;
+  });
+}

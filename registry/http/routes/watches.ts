@@ -1,0 +1,171 @@
+// `meshctl tap` and `meshctl logs` (agent/api/session/watches.ts, record 90). The server keeps no state of a watch.
+// A ticket proves that the audit has the watch. The operator's token and roles are checked again at each poll.
+import { type Context, Hono } from "hono";
+import * as z from "zod";
+import { mayTap, tapperOf } from "../../../agent/api/operator/roles.ts";
+import {
+  type HostCalls,
+  TAIL_MAX,
+  WATCH_CHARS_MAX,
+  WATCH_RATE_MAX,
+  type Watch,
+  type WatchedCalls,
+  type WatchRequest,
+  type WatchResponse,
+} from "../../../agent/api/session/watches.ts";
+import type { Clock } from "../../../agent/base/clock.ts";
+import { LINE_BYTES_MAX } from "../../../agent/base/format/logged-call.ts";
+import { err, ok, type Result } from "../../../agent/base/result.ts";
+import { hashOfSecret } from "../../ca/secrets.ts";
+import type { Vault } from "../../ca/vault.ts";
+import type { Mesh } from "../../changes/mesh.ts";
+import { meshDirectory } from "../../diagnose/explain-mesh.ts";
+import { planWatch, type WatchPlan } from "../../diagnose/watch-plan.ts";
+import type { Hub } from "../../push/hub.ts";
+import { charsOf, parseRecord } from "../../push/watch-message.ts";
+import { bounded, refuse, tooSoon } from "../errors.ts";
+import type { Limits } from "../limits.ts";
+import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
+
+export interface WatchRoutesDeps {
+  readonly hub: Hub;
+  readonly mesh: Mesh;
+  readonly vault: Vault;
+  readonly limits: Limits;
+  readonly clock: Clock;
+  /** The URLs of each other server. */
+  otherServers(): WatchResponse["servers"];
+}
+
+/** So the audit has a record for each hour of a watch. */
+export const TICKET_MS = 3_600_000;
+const BODY_BYTES_MAX = 16_384;
+/** Of the lines of all hosts in one answer. Each host gets an equal share. */
+const ANSWER_CHARS_MAX = 8_388_608;
+
+const ascii = z.string().regex(/^[!-~]{1,256}$/, "must be 1 to 256 printable ASCII characters");
+const startBody = z.strictObject({
+  kind: z.enum(["tap", "logs"]),
+  target: ascii,
+  nonce: ascii,
+  side: z.enum(["inbound", "outbound", "callers"]).optional(),
+  statuses: z
+    .array(z.string().regex(/^[1-5](?:[0-9]{2}|xx)$/))
+    .min(1)
+    .max(16)
+    .optional(),
+  isFailed: z.boolean().optional(),
+  minDurationMs: z
+    .int()
+    .min(1)
+    .max(2 ** 31 - 1)
+    .optional(),
+  from: ascii.optional(),
+  method: ascii.optional(),
+  pathPrefix: ascii.optional(),
+  rate: z.int().min(1).max(WATCH_RATE_MAX),
+  tail: z.int().min(0).max(TAIL_MAX),
+});
+const pollBody = z.strictObject({ ticket: z.string() });
+
+interface Ticket {
+  readonly request: WatchRequest;
+  readonly untilMs: number;
+}
+
+/** A ticket opens only for the operator that it was sealed for. */
+const sealOf = (c: Context<OperatorEnv>): string => `watch of ${c.get("operator")}`;
+
+export function watchRoutes(deps: WatchRoutesDeps) {
+  const { hub, mesh, vault, limits, clock, otherServers } = deps;
+  return new Hono<OperatorEnv>()
+    .post("/v1/watches", bounded(BODY_BYTES_MAX), async (c) => {
+      const body = await readOperatorsBody(c, startBody);
+      if (!body.ok) return body.error;
+      const plan = permittedPlan(c, deps, body.value);
+      if (!plan.ok) return plan.error;
+      const [who, atMs] = [c.get("operator"), clock.wallMs()];
+      const waitMs = limits.write(who);
+      if (waitMs > 0) return tooSoon(c, waitMs, "too many watches by this operator");
+      const { target, side } = plan.value;
+      const request = { ...body.value, side };
+      const change = { putOperators: [], removeOperators: [], removeTokens: [], who, atMs };
+      await mesh.changeAccess(() => ok({ ...change, what: [auditLine(target, request)] }));
+      const ticket = JSON.stringify({ request, untilMs: atMs + TICKET_MS } satisfies Ticket);
+      const answer = { ticket: vault.seal(sealOf(c), ticket), target, side };
+      const warnings = plan.value.warnings();
+      return c.json({ ...answer, warnings, servers: otherServers() } satisfies WatchResponse);
+    })
+    .post("/v1/watches/calls", bounded(BODY_BYTES_MAX), async (c) => {
+      const body = await readOperatorsBody(c, pollBody);
+      if (!body.ok) return body.error;
+      const opened = vault.open(sealOf(c), body.value.ticket);
+      const ticket = opened === undefined ? undefined : (JSON.parse(opened) as Ticket);
+      if (ticket === undefined || ticket.untilMs <= clock.wallMs())
+        return refuse(
+          c,
+          409,
+          "watch_expired",
+          "this ticket has expired, or is another operator's",
+          {
+            next: "start the watch again",
+          },
+        );
+      const { request } = ticket;
+      const waitMs = limits.poll(c.get("operator"));
+      if (waitMs > 0) return tooSoon(c, waitMs, "too many watches by this operator");
+      const plan = permittedPlan(c, deps, request);
+      if (!plan.ok) return plan.error;
+      const id = hashOfSecret(JSON.stringify([c.get("operator"), request]));
+      const holder = hashOfSecret(c.get("operator"));
+      const share = Math.floor(ANSWER_CHARS_MAX / plan.value.hosts.size);
+      const charsMax = Math.max(LINE_BYTES_MAX, Math.min(WATCH_CHARS_MAX, share));
+      const { kind, rate, tail } = request;
+      const asked = [...plan.value.hosts].map(([host, own]) =>
+        askHost(hub, host, { ...own, id, holder, kind, rate, tail, charsMax }),
+      );
+      return c.json({
+        hosts: await Promise.all(asked),
+        servers: otherServers(),
+      } satisfies WatchedCalls);
+    });
+}
+
+function permittedPlan(
+  c: Context<OperatorEnv>,
+  { hub, mesh }: WatchRoutesDeps,
+  request: WatchRequest,
+): Result<WatchPlan, Response> {
+  const { latest } = hub;
+  if (latest === undefined)
+    return err(refuse(c, 503, "no_version", "nothing is published yet", { next: "ask again" }));
+  const plan = planWatch(request, meshDirectory(latest, mesh.settings), latest.facts);
+  if (!plan.ok) {
+    const { code, message, next } = plan.error;
+    return err(refuse(c, code === "unknown_name" ? 404 : 400, code, message, { next }));
+  }
+  const closed = plan.value.namespaces.find((one) => !mayTap(c.get("roles"), one));
+  if (closed === undefined) return plan;
+  const message = `the calls of ${plan.value.target} need the role ${tapperOf(closed)} or admin`;
+  return err(refuse(c, 403, "forbidden", message, { next: "ask an admin for the role" }));
+}
+
+function auditLine(target: string, request: WatchRequest): string {
+  const { kind, side, target: _target, nonce: _nonce, ...options } = request;
+  return `${kind === "tap" ? "tap" : "read logs of"} ${target} (${side}) for up to an hour: ${JSON.stringify(options)}`;
+}
+
+/** The host's name comes from its session. Its records are its own word, so they count only for the workloads that it was asked about. */
+async function askHost(hub: Hub, host: string, watch: Watch): Promise<HostCalls> {
+  const answer = await hub.watch(host, watch);
+  if (answer?.ok !== true) return { host, error: answer?.error };
+  const { lines, ...rest } = answer.value;
+  if (charsOf(lines) > watch.charsMax) return { host, error: "its agent sent too much" };
+  const calls = lines
+    .map(parseRecord)
+    .filter((call) => call !== undefined)
+    .filter(
+      ({ workload }) => watch.workloads.length === 0 || watch.workloads.includes(`${workload}`),
+    );
+  return { host, calls, ...rest };
+}

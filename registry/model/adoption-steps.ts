@@ -1,0 +1,264 @@
+// The server's half of a step of `meshctl adopt --apply`. Pure: the mesh computes each change within its transaction.
+// A pending step is stored in its host's record, and its resources are laid over the stored ones. They are stored only when the step is kept, so
+// an undo deletes no resource and overwrites no operator's edit.
+
+import { ROOT_NAMESPACE, readWorkload, refOf, titleOf } from "../../agent/api/resource.ts";
+import {
+  isPendingPhase,
+  NOTES_MAX,
+  type PendingStep,
+  type StepChecks,
+  type StepContent,
+  type StepReport,
+  type StepView,
+  stepTitle,
+  undoAfterMs,
+} from "../../agent/api/session/adoption.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import {
+  type HostRecord,
+  keyOf,
+  keyText,
+  type MeshState,
+  type ResourceKey,
+  type StepRecord,
+} from "../store/store.ts";
+import { editLines } from "./edit-lines.ts";
+import { editsOf } from "./edits.ts";
+
+/** For the host to record its answers and arm its switch. */
+export const PREPARES_MAX_MS = 60_000;
+/** Callers' hosts that are not ready by then do not probe: their agents may be too old. */
+const CALLERS_READY_MAX_MS = 25_000;
+
+export type StepHost = HostRecord & { readonly step: StepRecord };
+
+export interface StepChange {
+  readonly put: readonly ResourceDocument[];
+  readonly remove: readonly ResourceKey[];
+  readonly putHosts: readonly HostRecord[];
+  /** For the audit. Empty: nothing changes. */
+  readonly what: readonly string[];
+}
+
+export const NO_CHANGE: StepChange = { put: [], remove: [], putHosts: [], what: [] };
+
+/** The mesh has one pending step at most. */
+export const pendingIn = (hosts: readonly HostRecord[]): StepHost | undefined =>
+  hosts.find((host): host is StepHost => !!host.step && isPendingPhase(host.step.phase));
+
+/** The state as agents are to run it. */
+export function withPendingStep(state: MeshState): MeshState {
+  const step = pendingIn(state.hosts)?.step;
+  if (step === undefined || step.phase === "preparing") return state;
+  const resources = new Map(state.resources.map((one) => [keyText(keyOf(one.document)), one]));
+  for (const key of step.remove) resources.delete(keyText(key));
+  for (const document of step.put)
+    resources.set(keyText(keyOf(document)), { document, revision: step.version });
+  const sorted = [...resources].sort(([a], [b]) => (a < b ? -1 : 1));
+  return { ...state, resources: sorted.map(([, resource]) => resource) };
+}
+
+/** As agents are sent it. */
+export function stepUnitOf(hosts: readonly HostRecord[]): PendingStep | undefined {
+  const host = pendingIn(hosts);
+  if (host === undefined || !isPendingPhase(host.step.phase)) return undefined;
+  const { id, phase, checks, confirmedBy, content, isLocating } = host.step;
+  const address = host.addresses[0] ?? "";
+  const isConfirmed = confirmedBy !== undefined;
+  return { ...checks, id, phase, address, isConfirmed, content, isLocating };
+}
+
+/** `touched`: the step's resources, and the stored ones that it replaces or removes. */
+export function contentOf(checks: StepChecks, touched: readonly ResourceDocument[]): StepContent {
+  const workloads = touched.filter(({ kind }) => kind === "Workload");
+  const own = workloads.find(({ metadata }) => metadata.name === checks.workload.name);
+  const { process, address } = own === undefined ? {} : readWorkload(own);
+  const services = workloads.flatMap((one) => readWorkload(one).services ?? []);
+  return {
+    app: process && { process, address },
+    resources: [...new Set(touched.map(refOf))],
+    services: [...new Set(services.map(({ name }) => name))],
+  };
+}
+
+export const viewOf = ({ name, step }: StepHost, leftMs: number): StepView => ({
+  ...{ id: step.id, host: name, title: stepTitle(step.checks), by: step.by, phase: step.phase },
+  leftMs: Math.round(leftMs),
+  notes: step.notes,
+});
+
+export function updated(host: StepHost, change: Partial<StepRecord>, what: string): StepChange {
+  const step = { ...host.step, ...change };
+  const line = `adopt ${stepTitle(step.checks)}: ${what}`;
+  return { put: [], remove: [], putHosts: [{ ...host, step }], what: [line] };
+}
+
+/** Also revokes the grant that the step made. */
+export function undone(host: StepHost, notes: readonly string[]): StepChange {
+  const serviceAccounts = host.serviceAccounts.filter((one) => one !== host.step.granted);
+  const change = { phase: "undone", put: [], remove: [], notes } as const;
+  return updated({ ...host, serviceAccounts }, change, `undone: ${notes[0] ?? "no reason"}`);
+}
+
+/**
+ * The undo that must be committed with this change of resources, if any. The step would hide an edit of its own resources, and a policy for its
+ * Workload changes what its probes compare. Agents store every other change during the step (agent/control/config/without-step.ts).
+ */
+export function undoForEdit(
+  { hosts, resources }: MeshState,
+  { put, remove, putHosts }: Omit<StepChange, "what">,
+  who: string,
+): StepChange | undefined {
+  const host = pendingIn(hosts);
+  if (host === undefined || putHosts.some(({ name }) => name === host.name)) return undefined;
+  const keys = new Set([...put.map(keyOf), ...remove].map(keyText));
+  if (keys.size === 0) return undefined;
+  const replaced = resources.flatMap(({ document }) =>
+    keys.has(keyText(keyOf(document))) ? document : [],
+  );
+  const edited = [...put, ...replaced].find((document) => concerns(document, host.step));
+  return edited && undone(host, [`${who} changed ${titleOf(edited)} during the step`]);
+}
+
+/** The undo that must remain possible after this change. Undefined: no step is applied, or the change edits no resource, or it ends the step. */
+export function laterUndo(
+  { hosts }: MeshState,
+  { put, remove, putHosts }: Omit<StepChange, "what">,
+): StepChange | undefined {
+  const host = pendingIn(hosts);
+  if (host === undefined || host.step.phase === "preparing") return undefined;
+  const isEnded = putHosts.some(({ name }) => name === host.name);
+  return isEnded || put.length + remove.length === 0 ? undefined : undone(host, []);
+}
+
+function concerns(document: ResourceDocument, { put, remove, content }: StepRecord): boolean {
+  const { kind, metadata, spec } = document;
+  if (content === undefined) return kind !== "Rollout";
+  if ([...put.map(keyOf), ...remove].map(keyText).includes(keyText(keyOf(document)))) return true;
+  if (kind !== "AuthorizationPolicy" && kind !== "PeerAuthentication") return false;
+  const { selector } = spec as { selector?: { matchLabels?: Record<string, string> } };
+  return put.some(
+    ({ kind: ofStep, metadata: { namespace, labels } }) =>
+      ofStep === "Workload" &&
+      [namespace, ROOT_NAMESPACE].includes(metadata.namespace) &&
+      Object.entries(selector?.matchLabels ?? {}).every(
+        ([name, value]) => labels?.[name] === value,
+      ),
+  );
+}
+
+/** Why the step's time ran out. */
+export function overdueNotes({ name, step }: StepHost): readonly string[] {
+  if (step.phase === "preparing")
+    return [`${name} did not arm its dead-man's switch: its agent is not connected, or too old`];
+  const silent = callersOf(step).filter((one) => !step.passed.includes(one));
+  const others = silent.length === 0 ? "" : `, and no result came from ${silent.join(", ")}`;
+  return [`${name} did not confirm the step in time${others}`, ...step.notes].slice(0, NOTES_MAX);
+}
+
+/** Other hosts that probe. */
+export const callersOf = ({ checks }: Pick<StepRecord, "checks">): readonly string[] =>
+  [...new Set(checks.probes.map(({ host }) => host))].filter((host) => host !== checks.host);
+
+export const isParty = (step: StepRecord, host: string): boolean =>
+  step.checks.host === host || callersOf(step).includes(host);
+
+/** Whether the step's host may go on after this event. */
+export function mayProceed(step: StepRecord, event: StepReport["event"], leftMs: number): boolean {
+  const haveAll = (hosts: readonly string[]) => callersOf(step).every((one) => hosts.includes(one));
+  if (!isPendingPhase(step.phase)) return false;
+  if (event === "passed") return step.confirmedBy !== undefined || haveAll(step.passed);
+  return haveAll(step.ready) || PREPARES_MAX_MS - leftMs > CALLERS_READY_MAX_MS;
+}
+
+/** `from`: a party of the pending step. A repeated or untimely report changes nothing, so a host can cause only a few versions. */
+export function reported(
+  state: MeshState,
+  host: StepHost,
+  from: string,
+  { event, notes, places = [] }: StepReport,
+  nowMs: number,
+): StepChange {
+  const { step } = host;
+  const isOwn = from === host.name;
+  const allNotes = [...step.notes, ...notes].slice(0, NOTES_MAX);
+  if (event === "failed") return failed(host, from, notes);
+  if (isOwn && event === "ready" && step.isLocating === true) return located(host, places);
+  if (!isOwn && event === "ready" && step.phase === "preparing" && !step.ready.includes(from))
+    return updated(host, { ready: [...step.ready, from] }, `${from} is ready to probe`);
+  if (!isOwn && event === "passed" && step.phase === "watching" && !step.passed.includes(from))
+    return updated(host, { passed: [...step.passed, from], notes: allNotes }, `${from} probed it`);
+  if (isOwn && event === "armed" && step.phase === "preparing") return armed(host, nowMs);
+  if (isOwn && event === "applied" && step.phase === "applying")
+    return updated(host, { phase: "watching", notes: allNotes }, "applied");
+  if (isOwn && event === "kept" && step.phase !== "preparing") return kept(state, host, allNotes);
+  return NO_CHANGE;
+}
+
+/** Other hosts probe only addresses that the host has proven to be its own, so a hostile host cannot aim them at a third party. */
+function located(host: StepHost, places: NonNullable<StepReport["places"]>): StepChange {
+  const { checks } = host.step;
+  const ports = checks.ports.map((one) => {
+    const { address = host.addresses[0] ?? "" } =
+      places.find(({ port }) => port === one.port) ?? {};
+    return host.addresses.includes(address) ? { ...one, address } : one;
+  });
+  const hidden = ports.flatMap(({ port, address }) => (address === undefined ? port : []));
+  const probes = checks.probes.filter((one) => !hidden.includes(one.port));
+  const notes = hidden.map(
+    (port) => `port ${port} is not verified from other hosts: the server does not know its address`,
+  );
+  const change = { checks: { ...checks, ports, probes }, notes: notes.slice(0, NOTES_MAX) };
+  return updated(host, { ...change, isLocating: false }, "found the app's addresses");
+}
+
+/** An operator's confirmation overrules other hosts' probes. */
+function failed(host: StepHost, from: string, notes: readonly string[]): StepChange {
+  if (from === host.name) return undone(host, notes);
+  if (host.step.confirmedBy !== undefined) return NO_CHANGE;
+  return undone(host, [...notes, `reported by ${from}`]);
+}
+
+function armed(host: StepHost, nowMs: number): StepChange {
+  const { checks, ready } = host.step;
+  const account = `${checks.workload.namespace}/${checks.workload.serviceAccount}`;
+  const granted = host.serviceAccounts.includes(account) ? undefined : account;
+  const serviceAccounts = [...host.serviceAccounts, ...(granted === undefined ? [] : [granted])];
+  const probes = checks.probes.filter((one) => one.host === host.name || ready.includes(one.host));
+  const silent = callersOf(host.step)
+    .filter((one) => !ready.includes(one))
+    .map((one) => `not verified from ${one}: its agent did not answer`);
+  const notes = [...host.step.notes, ...silent].slice(0, NOTES_MAX);
+  const untilMs = nowMs + undoAfterMs(checks);
+  return updated(
+    { ...host, serviceAccounts },
+    {
+      phase: "applying",
+      checks: { ...checks, probes },
+      untilMs,
+      granted,
+      notes,
+      isLocating: false,
+    },
+    granted === undefined ? "armed" : `armed, grant ${granted} to host ${host.name}`,
+  );
+}
+
+function kept(state: MeshState, host: StepHost, notes: readonly string[]): StepChange {
+  const { put, remove, version } = host.step;
+  const touched = new Set([...put.map(keyOf), ...remove].map(keyText));
+  const edited = state.resources.find(
+    ({ document, revision }) => revision > version && touched.has(keyText(keyOf(document))),
+  );
+  const stored = new Set(state.resources.map(({ document }) => refOf(document)));
+  const deleted = put.find(
+    (one) => host.step.replaces.includes(refOf(one)) && !stored.has(refOf(one)),
+  );
+  const changed = edited?.document ?? deleted;
+  if (changed !== undefined)
+    return undone(host, [`an operator changed ${titleOf(changed)} during the step`]);
+  const change = updated(host, { phase: "kept", put: [], remove: [], notes }, "kept");
+  const what = editLines(editsOf(state, put, remove));
+  return { ...change, put, remove, what: [...change.what, ...what] };
+}

@@ -1,0 +1,78 @@
+// The audit's lines for changed resources: which fields changed, from what to what. They hide values that often hold secrets.
+import type { FieldChange } from "../../agent/api/operator/audit.ts";
+import { canonicalJson, titleOf } from "../../agent/api/resource.ts";
+import { isMapping, type Mapping } from "../../agent/api/schema/metadata.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import { auditLine } from "../store/audit-line.ts";
+import type { Edit } from "./edits.ts";
+import { HIDDEN, isRegex, isSecret, withoutUrlSecrets } from "./redact.ts";
+
+const VALUE_CHARS_MAX = 400;
+const CHANGES_PER_RESOURCE_MAX = 12;
+/** Of all changes in one version. Later resources of a large apply get their sentence only. */
+const CHANGE_CHARS_MAX = 32_000;
+
+export function editLines(edits: readonly Edit[]): string[] {
+  let leftChars = CHANGE_CHARS_MAX;
+  return edits.map(({ before, after, subject }) => {
+    const what = `${after === undefined ? "delete" : "apply"} ${titleOf(subject)}`;
+    if (leftChars <= 0) return auditLine(what);
+    const all = [...differences(partsOf(before), partsOf(after), "")];
+    const more = all.length - CHANGES_PER_RESOURCE_MAX;
+    const shown = all.slice(0, CHANGES_PER_RESOURCE_MAX);
+    const line = auditLine(what, more > 0 ? [...shown, { path: `(${more} more)` }] : shown);
+    leftChars -= line.length - what.length;
+    return line;
+  });
+}
+
+function partsOf(document: ResourceDocument | undefined): unknown {
+  const { labels, annotations } = document?.metadata ?? {};
+  return { metadata: { labels, annotations }, spec: document?.spec ?? {} };
+}
+
+function* differences(
+  before: unknown,
+  after: unknown,
+  path: string,
+  isOfRegex = false,
+): Iterable<FieldChange> {
+  if (canonicalJson(before) === canonicalJson(after)) return;
+  if (Array.isArray(before) && Array.isArray(after) && before.length === after.length) {
+    for (const [i, one] of before.entries()) yield* differences(one, after[i], `${path}[${i}]`);
+  } else if (isMapping(before) && isMapping(after)) yield* fieldDifferences(before, after, path);
+  else yield changeOf(path, before, after, (value) => shownJson(value, isOfRegex));
+}
+
+function* fieldDifferences(before: Mapping, after: Mapping, path: string): Iterable<FieldChange> {
+  const [old, now] = [new Map(Object.entries(before)), new Map(Object.entries(after))];
+  for (const name of new Set([...old.keys(), ...now.keys()])) {
+    const [from, to] = [old.get(name), now.get(name)];
+    const at = path === "" ? name : `${path}.${name}`;
+    const isOfRegex = isRegex(name, before) && isRegex(name, after);
+    if (!isSecret(name, before) && !isSecret(name, after))
+      yield* differences(from, to, at, isOfRegex);
+    else if (canonicalJson(from) !== canonicalJson(to)) yield changeOf(at, from, to, () => HIDDEN);
+  }
+}
+
+const changeOf = (
+  path: string,
+  before: unknown,
+  after: unknown,
+  show: (value: unknown) => string,
+): FieldChange => ({
+  path: cut(path),
+  ...(before === undefined ? {} : { before: cut(show(before)) }),
+  ...(after === undefined ? {} : { after: cut(show(after)) }),
+});
+
+const shownJson = (value: unknown, isOfRegex: boolean): string =>
+  JSON.stringify(value, function hide(this: unknown, name, inner: unknown) {
+    if (isSecret(name, this)) return HIDDEN;
+    if (typeof inner !== "string") return inner;
+    return withoutUrlSecrets(inner, name === "" ? isOfRegex : isRegex(name, this));
+  });
+
+const cut = (text: string): string =>
+  text.length <= VALUE_CHARS_MAX ? text : `${text.slice(0, VALUE_CHARS_MAX)}...`;

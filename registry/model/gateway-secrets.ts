@@ -1,0 +1,153 @@
+// Which hosts need which secrets: those whose agent serves a Gateway that names them, or calls by a DestinationRule that does. No other host ever
+// gets one.
+import type { DestinationRuleSpec } from "../../agent/api/networking/destination-rule.ts";
+import type { GatewayServerSpec } from "../../agent/api/networking/gateway.ts";
+import { readWorkload } from "../../agent/api/resource.ts";
+import { spiffeIdOf } from "../../agent/api/schema/spiffe.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import { authoritiesBeside } from "../../agent/base/net/tls-settings.ts";
+import { isExportedTo } from "../../agent/policy/match/exported.ts";
+import type { Labels } from "../../agent/policy/match/labels.ts";
+import { labelsHold } from "../../agent/policy/match/labels.ts";
+import type { MeshState, SealedSecret } from "../store/store.ts";
+import { edgeGateways } from "./gateways.ts";
+import { withSelectedHosts } from "./selected-hosts.ts";
+
+const CREDENTIAL = "credential/";
+/** What a credential is called among the server's secrets. */
+export const secretOf = (credential: string): string => `${CREDENTIAL}${credential}`;
+/** That the server gets the certificate itself. */
+export const orderOf = (credential: string): string => `order/${credential}`;
+/** The answer of the hosts that need the credential to an authority that asks for the token. */
+export const challengeOf = (credential: string, token: string): string =>
+  `challenge/${credential}/${token}`;
+export const tokenOf = (secret: string): string | undefined =>
+  /^challenge\/[^/]+\/(.+)$/.exec(secret)?.[1];
+export const credentialOf = (secret: string): string | undefined =>
+  secret.startsWith(CREDENTIAL) ? secret.slice(CREDENTIAL.length) : undefined;
+
+/** What a host needs of a credential. Only hosts that show the certificate get its key. */
+export type CredentialPart = "all" | "authorities";
+/** By the credential's name. */
+export type NeededCredentials = ReadonlyMap<string, CredentialPart>;
+export interface NeededSecret {
+  readonly secret: SealedSecret;
+  readonly part: CredentialPart;
+}
+type Need = readonly [name: string, part: CredentialPart];
+
+/** By host. A host that may not hold the Workload's account serves nothing. */
+export function credentialsByHost({
+  resources,
+  hosts,
+}: Pick<MeshState, "resources" | "hosts">): ReadonlyMap<string, NeededCredentials> {
+  const found = new Map<string, Map<string, CredentialPart>>();
+  const gateways = edgeGateways(resources).flatMap(({ servers, forBackends, isFor }) => {
+    const { certificates, authorities } = forBackends;
+    const credentials = [
+      ...servers.flatMap(credentialsOf),
+      ...shown(certificates),
+      ...believed(authorities),
+    ];
+    return credentials.length === 0 ? [] : { credentials, isFor };
+  });
+  const rules = resources.flatMap(({ document }) => callingCredentials(document));
+  if (gateways.length === 0 && rules.length === 0) return found;
+  const grants = new Map(hosts.map(({ name, serviceAccounts }) => [name, serviceAccounts]));
+  for (const { document } of withSelectedHosts({ resources, hosts }).resources) {
+    if (document.kind !== "Workload") continue;
+    const { hosts: names, process, serviceAccount } = readWorkload(document);
+    const { labels = {}, namespace, name } = document.metadata;
+    const isEdge = process?.agent === true;
+    const needed = [...(isEdge ? gateways : []), ...rules].flatMap(({ isFor, credentials }) =>
+      isFor({ labels, namespace, name, isEdge }) ? credentials : [],
+    );
+    if (needed.length === 0) continue;
+    for (const host of names)
+      if (grants.get(host)?.includes(`${namespace}/${serviceAccount}`))
+        found.set(host, joined([...(found.get(host) ?? []), ...needed]));
+  }
+  return found;
+}
+
+function joined(needs: readonly Need[]): Map<string, CredentialPart> {
+  const whole = needs.filter(([, part]) => part === "all");
+  return new Map([...needs, ...whole]);
+}
+
+const shown = (names: readonly string[]): Need[] => names.map((name) => [name, "all"]);
+const believed = (names: readonly string[]): Need[] =>
+  names.flatMap((name) => [
+    [name, "authorities"],
+    [authoritiesBeside(name), "authorities"],
+  ]);
+
+interface Calling {
+  readonly credentials: readonly Need[];
+  readonly isFor: (caller: {
+    readonly labels: Labels;
+    readonly namespace: string;
+    readonly isEdge: boolean;
+  }) => boolean;
+}
+
+/** As in Istio: of a DestinationRule that picks its callers by labels for those, and of any other for gateways alone. */
+function callingCredentials(document: ResourceDocument): readonly Calling[] {
+  if (document.kind !== "DestinationRule") return [];
+  const {
+    trafficPolicy,
+    subsets = [],
+    exportTo,
+    workloadSelector,
+  } = document.spec as DestinationRuleSpec;
+  const policies = [trafficPolicy, ...subsets.map((subset) => subset.trafficPolicy)];
+  const credentials = policies
+    .flatMap((policy) => [policy?.tls, ...(policy?.portLevelSettings ?? []).map(({ tls }) => tls)])
+    .flatMap((tls) => {
+      const own = tls?.credentialName === undefined ? [] : [tls.credentialName];
+      return [...believed(own), ...(tls?.mode === "MUTUAL" ? shown(own) : [])];
+    });
+  if (credentials.length === 0) return [];
+  const { namespace: own } = document.metadata;
+  const isFor: Calling["isFor"] = ({ labels, namespace, isEdge }) =>
+    workloadSelector === undefined
+      ? isEdge && isExportedTo(namespace, own, exportTo)
+      : namespace === own && labelsHold(workloadSelector.matchLabels ?? {}, labels);
+  return [{ credentials, isFor }];
+}
+
+/** SPIFFE IDs of Workloads whose agents serve gateways. */
+export function gatewayIdentities(
+  { resources }: Pick<MeshState, "resources">,
+  trustDomain: string,
+): string[] {
+  const found = resources.flatMap(({ document }) => {
+    if (document.kind !== "Workload") return [];
+    const { process, serviceAccount } = readWorkload(document);
+    const { namespace } = document.metadata;
+    return process?.agent === true ? spiffeIdOf({ trustDomain, namespace, serviceAccount }) : [];
+  });
+  return [...new Set(found)].sort();
+}
+
+/** Hosts that clients ask for at Gateways that name the credential. */
+export function gatewayHostsOf(credential: string, resources: MeshState["resources"]): string[] {
+  const hosts = edgeGateways(resources)
+    .flatMap(({ servers }) => servers)
+    .flatMap(({ tls = {}, hosts: named }) =>
+      [tls.credentialName, ...(tls.credentialNames ?? [])].includes(credential) ? named : [],
+    );
+  return [...new Set(hosts.map((host) => host.slice(host.indexOf("/") + 1).toLowerCase()))].sort();
+}
+
+function credentialsOf({ tls = {} }: GatewayServerSpec): Need[] {
+  const { credentialName: name, credentialNames = [], caCertCredentialName: above } = tls;
+  const { caCertCredentialNames = [] } = tls;
+  const isMutual = tls.mode === "MUTUAL" || tls.mode === "OPTIONAL_MUTUAL";
+  const own = name === undefined ? [] : [name];
+  return [
+    ...shown([...credentialNames, ...own]),
+    ...believed([...caCertCredentialNames, ...(above === undefined ? [] : [above])]),
+    ...(isMutual ? believed(own) : []),
+  ];
+}

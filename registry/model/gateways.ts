@@ -1,0 +1,69 @@
+// Gateways of Istio's API and of the Gateway API, both as servers and Workloads that may serve them.
+import type { GatewayServerSpec } from "../../agent/api/networking/gateway.ts";
+import { kindOf } from "../../agent/api/resource.ts";
+import { ReferenceGrants } from "../../agent/policy/compile/inputs/reference-grants.ts";
+import { ProblemList, sortSources } from "../../agent/policy/compile/inputs/sources.ts";
+import { serverOf } from "../../agent/policy/compile/routes/listener-tls.ts";
+import {
+  listenersOf,
+  servedGateways,
+  serves,
+} from "../../agent/policy/compile/routes/listeners.ts";
+import { gatewayClient } from "../../agent/policy/compile/services/backend-tls.ts";
+import type { Labels } from "../../agent/policy/match/labels.ts";
+import { labelsHold } from "../../agent/policy/match/labels.ts";
+import type { MeshState } from "../store/store.ts";
+
+const KINDS = [
+  "Gateway",
+  "KubernetesGateway",
+  "GatewayClass",
+  "ReferenceGrant",
+  "BackendTLSPolicy",
+  "ListenerSet",
+  "Workload",
+];
+
+export interface EdgeGateway {
+  readonly namespace: string;
+  readonly servers: readonly GatewayServerSpec[];
+  /** Names of credentials for TLS with backends. */
+  readonly forBackends: {
+    /** That the gateway shows. */
+    readonly certificates: readonly string[];
+    /** Whose certificates it believes. */
+    readonly authorities: readonly string[];
+  };
+  readonly isFor: (workload: Parameters<typeof serves>[0]) => boolean;
+}
+
+export function edgeGateways(resources: MeshState["resources"]): EdgeGateway[] {
+  const documents = resources.map(({ document }) => document);
+  // The operator was warned when he applied them.
+  const problems = new ProblemList();
+  const sources = sortSources(
+    documents.filter((one) => KINDS.includes(kindOf(one))),
+    problems,
+  );
+  const grants = new ReferenceGrants(sources.ReferenceGrant);
+  const authorities = sources.BackendTLSPolicy.flatMap(
+    ({ spec }) => spec.validation.caCertificateRefs ?? [],
+  ).map(({ name }) => name);
+  return [
+    ...sources.Gateway.map(({ namespace, spec: { selector = {}, servers } }) => ({
+      namespace,
+      servers,
+      forBackends: { certificates: [], authorities: [] },
+      isFor: ({ labels }: { readonly labels: Labels }) => labelsHold(selector, labels),
+    })),
+    ...servedGateways(sources, problems).map((gateway) => ({
+      namespace: gateway.namespace,
+      servers: listenersOf(gateway).flatMap((one) => serverOf(one, grants, problems) ?? []),
+      forBackends: {
+        certificates: [gatewayClient(gateway, grants, problems).certificate ?? []].flat(),
+        authorities,
+      },
+      isFor: (workload: Parameters<typeof serves>[0]) => serves(workload, gateway),
+    })),
+  ];
+}

@@ -1,0 +1,89 @@
+// Members of WorkloadGroups. Agents know Workloads alone, so each group stands beside them as the Workload that its member hosts run.
+
+import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
+import { KINDS, kindOf, readWorkload, readWorkloadGroup } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import { topologyLabels } from "../../agent/policy/match/locality.ts";
+import type { HostRecord, MeshState } from "../store/store.ts";
+
+const DEFAULT_ACCOUNT = "default";
+
+export const accountOfGroup = (group: ResourceDocument): string =>
+  `${group.metadata.namespace}/${readWorkloadGroup(group).template.serviceAccount ?? DEFAULT_ACCOUNT}`;
+
+/** The state with a Workload for each group that has members. */
+export function withGroupMembers(state: MeshState): MeshState {
+  const documents = state.resources.map(({ document }) => document);
+  const groups = state.resources
+    .filter(({ document }) => kindOf(document) === "WorkloadGroup")
+    .sort((a, b) => (ageOf(a.document) < ageOf(b.document) ? -1 : 1));
+  if (groups.length === 0) return state;
+  const workloads = documents.filter(({ kind }) => kind === "Workload");
+  const names = new Set(workloads.map(nameOf));
+  // All programs of a host can be one workload alone.
+  const taken = new Set(
+    workloads.map(readWorkload).flatMap(({ hosts, process }) => (process.others ? hosts : [])),
+  );
+  const members = groups.flatMap(({ document, revision }) => {
+    if (names.has(nameOf(document))) return [];
+    const hosts = membersOf(document, workloads, state.hosts).filter((name) => !taken.has(name));
+    for (const name of hosts) taken.add(name);
+    if (hosts.length === 0) return [];
+    return { document: workloadOf(document, hosts), revision };
+  });
+  return { ...state, resources: [...state.resources, ...members] };
+}
+
+const nameOf = ({ metadata }: ResourceDocument): string => `${metadata.namespace}/${metadata.name}`;
+
+/** The older first, then by name, as for rules. */
+const ageOf = (group: ResourceDocument): string =>
+  `${group.metadata.creationTimestamp ?? ""} ${nameOf(group)}`;
+
+/** Hosts that may hold the group's account, and on which no Workload has it. */
+function membersOf(
+  group: ResourceDocument,
+  workloads: readonly ResourceDocument[],
+  hosts: readonly HostRecord[],
+): string[] {
+  const account = accountOfGroup(group);
+  const others = new Set(
+    workloads
+      .filter((one) => `${one.metadata.namespace}/${readWorkload(one).serviceAccount}` === account)
+      .flatMap((one) => readWorkload(one).hosts),
+  );
+  return hosts
+    .filter(({ name, serviceAccounts }) => serviceAccounts.includes(account) && !others.has(name))
+    .map(({ name }) => name)
+    .sort();
+}
+
+function workloadOf(group: ResourceDocument, hosts: string[]): ResourceDocument {
+  const { template, probe, metadata = {} } = readWorkloadGroup(group);
+  const { serviceAccount = DEFAULT_ACCOUNT, ports, weight, locality, network } = template;
+  const { name, namespace, creationTimestamp } = group.metadata;
+  const spec: WorkloadSpec = {
+    hosts,
+    serviceAccount,
+    process: { others: true },
+    ...(ports === undefined ? {} : { ports }),
+    ...(probe === undefined ? {} : { probe }),
+    ...(weight ? { weight } : {}),
+  };
+  const labels = {
+    ...template.labels,
+    ...metadata.labels,
+    ...topologyLabels(locality, network),
+  };
+  return {
+    apiVersion: `${KINDS.Workload.group}/${KINDS.Workload.versions[0]}`,
+    kind: "Workload",
+    metadata: {
+      name,
+      namespace,
+      labels,
+      ...(creationTimestamp === undefined ? {} : { creationTimestamp }),
+    },
+    spec,
+  };
+}

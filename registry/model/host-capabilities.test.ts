@@ -1,0 +1,161 @@
+import { beforeEach, expect, test } from "bun:test";
+import { SUPPORTED_KINDS } from "../../agent/api/resource.ts";
+import type { ResourceDocument, UnitBody } from "../../agent/api/session/session.ts";
+import { SILENT_LOG } from "../../agent/base/log.ts";
+import {
+  ANNOUNCED,
+  ENFORCED_BY_ALL,
+  ENFORCED_SINCE,
+} from "../../agent/policy/fail-closed/enforced-fields.ts";
+import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
+import { EmbeddedCatalog } from "../catalog/embedded.ts";
+import { Mesh } from "../changes/mesh.ts";
+import { Hub } from "../push/hub.ts";
+import { SqliteStore } from "../store/sqlite.ts";
+
+const NOW = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE];
+const METHODS = "AuthorizationPolicy.rules.to.operation.methods";
+
+let store: SqliteStore;
+let hub: Hub;
+let mesh: Mesh;
+beforeEach(async () => {
+  const clock = new VirtualClock();
+  store = new SqliteStore({ path: ":memory:", epoch: 1 });
+  const signer = {
+    sign: (payload: string) => Promise.resolve({ payload, signature: "", certificates: [] }),
+  };
+  hub = new Hub({ signer, clock, timers: clock, log: SILENT_LOG });
+  const settings = {
+    trustDomain: "mesh.test",
+    rootNamespace: "istio-system",
+    outboundPolicy: "allow_any" as const,
+  };
+  const catalog = new EmbeddedCatalog();
+  mesh = new Mesh({ settings }, { store, catalog, hub, clock, log: SILENT_LOG });
+  await mesh.open();
+});
+
+/** Resolves when the host's session before it is known to be gone. */
+async function connect(host: string, runs: readonly string[]): Promise<void> {
+  const answers = () => Promise.resolve(false);
+  const socket = { send: () => Promise.resolve(), close: () => undefined, answers };
+  const session = hub.connect({ host, remoteAddress: undefined }, socket);
+  const none = { epoch: 0, version: 0, units: [] };
+  session?.receive(JSON.stringify({ type: "hello", agentVersion: "1", host, runs, ...none }));
+  for (let i = 0; i < 20; i++) await Promise.resolve();
+}
+
+const policy = (spec: unknown): ResourceDocument => ({
+  apiVersion: "security.istio.io/v1",
+  kind: "AuthorizationPolicy",
+  metadata: { name: "isolate", namespace: "istio-system" },
+  spec,
+});
+const GET = { rules: [{ to: [{ operation: { methods: ["GET"] } }] }] };
+const apply = (document: ResourceDocument, isForced = false) =>
+  mesh.apply({ documents: [document], who: "ann", isDryRun: false, isForced });
+const sentTo = (host: string) =>
+  (hub.latest?.unitsFor(host) ?? []).flatMap(({ body }) => {
+    const unit = JSON.parse(body) as UnitBody;
+    if (unit.is !== "resource") return [];
+    const { creationTimestamp: _, ...metadata } = unit.resource.metadata; // of the moment
+    return { ...unit.resource, metadata };
+  });
+const hashesOf = (host: string) => hub.latest?.unitsFor(host).map(({ hash }) => hash);
+
+test("apply stops and names the hosts and fields that cannot be enforced; forced, those hosts are sent the closed form", async () => {
+  await connect("new", ANNOUNCED);
+  await connect(
+    "old",
+    NOW.filter((word) => word !== METHODS),
+  );
+  const refused = await apply(policy(GET));
+  expect(refused).toEqual({
+    ok: false,
+    error: {
+      code: "agents_cannot_run",
+      problems: [
+        {
+          document: "AuthorizationPolicy istio-system/isolate",
+          path: "spec.rules[0].to[0].operation.methods",
+          reason: "cannot be enforced by the agents of old",
+          severity: "error",
+        },
+      ],
+    },
+  });
+  expect((await store.state()).resources).toEqual([]);
+
+  const forced = await apply(policy(GET), true);
+  expect(forced).toMatchObject({ ok: true, value: { version: 1 } });
+  expect(forced.ok && forced.value.warnings.map(({ reason }) => reason)).toEqual([
+    "cannot be enforced by the agents of old: they refuse more than the resource says until they are upgraded",
+  ]);
+  expect(sentTo("new")).toEqual([policy(GET)]);
+  expect(sentTo("old").map(({ spec }) => spec)).toEqual([{ rules: [] }]);
+  const part = {
+    document: "AuthorizationPolicy istio-system/isolate",
+    unknown: ["spec.rules[0].to[0].operation.methods"],
+  };
+  expect([hub.latest?.closedAt("old"), hub.latest?.closedAt("new")]).toEqual([[part], []]);
+  // Stored as it is, it is no change, and asks for nothing again.
+  expect(await apply(policy(GET))).toMatchObject({ ok: true, value: { version: 1 } });
+});
+
+test("a host that connects later is sent the closed form, and the document itself once it is upgraded", async () => {
+  await apply(policy(GET));
+  const before = hashesOf("late");
+  await connect(
+    "late",
+    NOW.filter((word) => word !== METHODS),
+  );
+  expect(sentTo("late").map(({ spec }) => spec)).toEqual([{ rules: [] }]);
+  await connect("late", NOW);
+  expect(hashesOf("late")).toEqual(before ?? []);
+});
+
+test("a host that claims to run nothing keeps no policy from anybody, and is sent what every agent can run", async () => {
+  await connect("hostile", []);
+  await connect("other", SUPPORTED_KINDS);
+  const stopped = await apply(policy({}));
+  expect(stopped.ok ? [] : stopped.error.problems.map(({ reason }) => reason)).toEqual([
+    "the agents of hostile say that they cannot run security.istio.io/v1/AuthorizationPolicy",
+  ]);
+  expect(await apply(policy({}), true)).toMatchObject({ ok: true, value: { version: 1 } });
+  expect([sentTo("hostile"), sentTo("other")]).toEqual([[policy({})], [policy({})]]);
+});
+
+test("an agent that names no fields enforces those of 0.1.0; what a newer server stored is closed for it and for nobody who knows it", async () => {
+  const spec = {
+    action: "DENY",
+    rules: [{ from: [{ source: { namespaces: ["shop"], requestPrincipals: ["*"] } }] }],
+  };
+  const field = "AuthorizationPolicy.rules.from.source.requestPrincipals";
+  await store.commit({
+    ...{ expectVersion: 0, put: [policy(spec)], remove: [], putHosts: [], removeHosts: [] },
+    ...{ putDiscovered: [], removeDiscovered: [], putAllocations: [] },
+    ...{ who: "a newer server", what: ["apply"], atMs: 0 },
+  });
+  await mesh.open();
+  await connect("first", SUPPORTED_KINDS);
+  await connect("newer", [...ANNOUNCED, field]);
+  expect(sentTo("newer")).toEqual([policy(spec)]);
+  const [closed] = sentTo("first");
+  expect([closed?.spec, closed?.metadata.annotations]).toEqual([
+    { action: "DENY", rules: [{ from: [{ source: { namespaces: ["shop"] } }] }] },
+    { "ironmesh.dev/closed-for": "spec.rules[0].from[0].source.requestPrincipals" },
+  ]);
+});
+
+test("a host that says something new in each session has the policies looked at a few times only", async () => {
+  const words = (i: number): string[] => [...NOW, `Kind.field${i}`];
+  const heard = new Set<unknown>();
+  for (let i = 0; i < 30; i++) {
+    await connect("restless", words(i));
+    heard.add(hub.forms.vocabularyOf("restless"));
+  }
+  expect(heard.size).toBe(8);
+  await connect("other", words(99));
+  expect(heard).not.toContain(hub.forms.vocabularyOf("other"));
+});

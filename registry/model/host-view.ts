@@ -1,0 +1,227 @@
+// One host's list of units in one version, and the edit that leads to it from an earlier list.
+// A list is a row of segments: the units of all hosts, those of each of the host's namespaces, and its own.
+// Hosts share segments, so a segment is compared, hashed and compressed once. A host then costs only a step for each of its segments.
+import { createHash, type Hash } from "node:crypto";
+import type { Piece } from "../../agent/api/session/deltas.ts";
+import type { Unit } from "../../agent/api/session/session.ts";
+import { chunkName, endsChunk, splitChunks, unitsInChunk } from "../../agent/pki/version-digest.ts";
+import { hashesOf, packsOf } from "./unit-packs.ts";
+
+/** Builds a list from a base. */
+export interface Edit {
+  readonly pieces: readonly Piece[];
+  /** The units that the base lacks, in their order. */
+  readonly added: readonly Run[];
+  readonly isEmpty: boolean;
+}
+
+/** Consecutive units. All that is derived from them is computed at its first use. */
+export class Run {
+  readonly units: readonly Unit[];
+  #packs: readonly string[] | undefined;
+  #name: string | undefined;
+
+  constructor(units: readonly Unit[]) {
+    this.units = units;
+  }
+
+  get packs(): readonly string[] {
+    this.#packs ??= packsOf(this.units);
+    return this.#packs;
+  }
+
+  get name(): string {
+    this.#name ??= chunkName(hashesOf(this.units));
+    return this.#name;
+  }
+}
+
+export class Segment {
+  /** The same for the segment that takes this one's place in the next version. */
+  readonly key: string;
+  readonly units: readonly Unit[];
+  #edits: WeakMap<Segment, Edit> | undefined;
+  #chunks: readonly Run[] | undefined;
+  #quoted: string | undefined;
+
+  constructor(key: string, units: readonly Unit[]) {
+    this.key = key;
+    this.units = units;
+  }
+
+  /** The last one may continue in the next segment. */
+  get chunks(): readonly Run[] {
+    this.#chunks ??= splitChunks(this.units, ({ hash }) => hash).map((units) => new Run(units));
+    return this.#chunks;
+  }
+
+  /** The hashes as items of a JSON array. */
+  get quoted(): string {
+    this.#quoted ??= JSON.stringify(hashesOf(this.units)).slice(1, -1);
+    return this.#quoted;
+  }
+
+  editFrom(base: Segment): Edit {
+    // Most hosts' own segments are short and unchanged, and need no cache.
+    if (this.units.length <= SHORT_UNITS_MAX) return editOf(base.units, this.units);
+    this.#edits ??= new WeakMap();
+    const edit = this.#edits.get(base) ?? editOf(base.units, this.units);
+    this.#edits.set(base, edit);
+    return edit;
+  }
+}
+
+const SHORT_UNITS_MAX = 8;
+const NO_SEGMENT = new Segment("", []);
+
+/** The segments that several hosts have in common, with the state of the hash after them. */
+export class SharedSegments {
+  readonly segments: readonly Segment[];
+  readonly #before: SharedSegments | undefined;
+  #hash: Hash | undefined;
+
+  constructor(last: Segment, before?: SharedSegments) {
+    this.segments = [...(before?.segments ?? []), last];
+    this.#before = before;
+  }
+
+  /** A copy, for the caller to continue. */
+  hash(): Hash {
+    this.#hash ??= (this.#before?.hash() ?? createHash("sha256")).update(
+      hashesOf(this.segments.at(-1)?.units ?? []).join(""),
+    );
+    return this.#hash.copy();
+  }
+}
+
+export class HostView {
+  readonly #segments: readonly Segment[];
+  readonly #shared: SharedSegments;
+  readonly #own: Segment;
+
+  constructor(shared: SharedSegments, own: Segment) {
+    this.#segments = [...shared.segments, own];
+    this.#shared = shared;
+    this.#own = own;
+  }
+
+  /** In the manifest's order. Costs the whole list. */
+  get units(): Unit[] {
+    return this.#segments.flatMap(({ units }) => units);
+  }
+
+  /** As digestOf() of all hashes. */
+  get digest(): string {
+    return this.#shared.hash().update(hashesOf(this.#own.units).join("")).digest("hex");
+  }
+
+  /** The hashes as a JSON array. */
+  get quoted(): string {
+    return `[${this.#segments.flatMap(({ quoted }) => quoted || []).join()}]`;
+  }
+
+  editFrom(base: HostView): Edit {
+    const pieces: Piece[] = [];
+    const added: Run[] = [];
+    let isEmpty = base.#segments.length === this.#segments.length;
+    for (const segment of this.#segments) {
+      const [before, offset] = base.#find(segment.key);
+      const edit = segment.editFrom(before);
+      isEmpty &&= edit.isEmpty && before !== NO_SEGMENT;
+      for (const piece of edit.pieces)
+        append(pieces, typeof piece === "number" ? piece : [offset + piece[0], piece[1]]);
+      added.push(...edit.added);
+    }
+    return { pieces, added, isEmpty };
+  }
+
+  /** From the list that an agent describes by the names of its chunks. A chunk that differs is sent whole. */
+  editFromChunks(names: readonly string[]): Edit {
+    const offsets = new Map<string, number>();
+    let length = 0;
+    for (const name of names) {
+      offsets.set(name, length);
+      length += unitsInChunk(name) || 0;
+    }
+    const pieces: Piece[] = [];
+    const added: Run[] = [];
+    for (const runs of this.#chunks()) {
+      const [first] = runs;
+      const whole = first && runs.length === 1 ? first : new Run(runs.flatMap((run) => run.units));
+      const from = offsets.get(whole.name);
+      append(pieces, from === undefined ? whole.units.length : [from, whole.units.length]);
+      if (from === undefined) added.push(...runs);
+    }
+    return { pieces, added, isEmpty: isWhole(pieces, length) };
+  }
+
+  /** From the list of an agent that reads flat manifests. Such an agent finds units by their hashes, so the edit has no pieces. */
+  editFromHashes(hashes: readonly string[]): Edit {
+    const known = new Set(hashes);
+    const { units } = this;
+    const added = units.filter(({ hash }) => !known.has(hash));
+    const isEmpty = added.length === 0 && units.length === known.size;
+    return { pieces: [], added: [new Run(added)], isEmpty };
+  }
+
+  /** Each chunk of the whole list, as its parts in the segments. */
+  *#chunks(): Generator<readonly Run[]> {
+    let open: Run[] = [];
+    for (const { chunks } of this.#segments)
+      for (const run of chunks) {
+        open.push(run);
+        if (!endsChunk(run.units.at(-1)?.hash ?? "")) continue;
+        yield open;
+        open = [];
+      }
+    if (open.length > 0) yield open;
+  }
+
+  #find(key: string): [segment: Segment, offset: number] {
+    let offset = 0;
+    for (const segment of this.#segments) {
+      if (segment.key === key) return [segment, offset];
+      offset += segment.units.length;
+    }
+    return [NO_SEGMENT, 0];
+  }
+}
+
+function editOf(base: readonly Unit[], units: readonly Unit[]): Edit {
+  const pieces: Piece[] = [];
+  const added: Unit[] = [];
+  let places: ReadonlyMap<string, number> | undefined;
+  let next = 0;
+  for (let at = 0; at < units.length; ) {
+    const unit = units[at] as Unit;
+    if (base[next]?.hash !== unit.hash) {
+      places ??= new Map(base.map(({ hash }, place) => [hash, place]));
+      next = places.get(unit.hash) ?? next;
+    }
+    let count = 0;
+    while (at + count < units.length && base[next + count]?.hash === units[at + count]?.hash)
+      count++;
+    append(pieces, count === 0 ? 1 : [next, count]);
+    if (count === 0) added.push(unit);
+    next += count;
+    at += Math.max(1, count);
+  }
+  const runs = added.length === 0 ? [] : [new Run(added)];
+  return { pieces, added: runs, isEmpty: isWhole(pieces, base.length) };
+}
+
+/** Merges the piece with the last one where that gives the same list. */
+function append(pieces: Piece[], piece: Piece): void {
+  const last = pieces.at(-1);
+  if (typeof last === "number" && typeof piece === "number")
+    pieces[pieces.length - 1] = last + piece;
+  else if (typeof last === "object" && typeof piece === "object" && last[0] + last[1] === piece[0])
+    pieces[pieces.length - 1] = [last[0], last[1] + piece[1]];
+  else pieces.push(piece);
+}
+
+/** Whether the pieces copy a base of this length unchanged. */
+function isWhole([first, second]: readonly Piece[], length: number): boolean {
+  if (first === undefined) return length === 0;
+  return second === undefined && typeof first === "object" && first[0] === 0 && first[1] === length;
+}

@@ -1,0 +1,199 @@
+// What hosts of two networks are told of each other, and what their agents make of it: from the text of resources to snapshots.
+import { expect, test } from "bun:test";
+import { readResources } from "../../agent/api/read-yaml.ts";
+import { compile } from "../../agent/policy/compile/compile.ts";
+import { PortBook, SlotBook } from "../../agent/policy/compile/inputs/allocators.ts";
+import type { Snapshot } from "../../agent/policy/snapshot.ts";
+import { EmbeddedCatalog } from "../catalog/embedded.ts";
+import type { HostRecord } from "../store/store.ts";
+import { HostNetworks, networkGateways } from "./network-gateways.ts";
+
+const HOSTS = (
+  [
+    ["a", "10.0.0.1"],
+    ["gate", "10.0.0.9"],
+    // Two sites often have the same addresses.
+    ["b", "10.0.0.1"],
+    ["free", "10.0.0.3"],
+  ] as const
+).map(
+  ([name, address]): HostRecord => ({
+    ...{ name, addresses: [address], areAddressesPinned: true, joinedAtMs: 0 },
+    serviceAccounts: ["default/web"],
+  }),
+);
+
+interface Changes {
+  readonly mode?: string;
+  readonly hosts?: string;
+  readonly gateLabels?: string;
+  readonly publicAddress?: string;
+  readonly more?: string;
+}
+const workload = (host: string, labels: string, rest: string): string => `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: on-${host}, labels: { ${labels} } }
+spec: { hosts: [${host}], serviceAccount: web, ${rest} }
+---`;
+const web =
+  "process: { uid: 1000 }, services: [{ name: web, ports: [{ port: 80, protocol: HTTP }, { port: 53, protocol: UDP }] }]";
+const resources = ({
+  mode = "AUTO_PASSTHROUGH",
+  hosts = '"*.local"',
+  gateLabels = "east: west, topology.istio.io/network: there",
+  publicAddress = "publicAddress: 203.0.113.9, ",
+  more = "",
+}: Changes = {}): string =>
+  `${workload("a", "topology.istio.io/network: here", web)}
+${workload("b", "topology.istio.io/network: there", web)}
+${workload("free", "app: free", web)}
+${workload("gate", gateLabels, `${publicAddress}process: { agent: true }`)}
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: { name: between }
+spec:
+  selector: { east: west }
+  servers:
+    - port: { number: 15443, name: tls, protocol: TLS }
+      tls: { mode: ${mode} }
+      hosts: [${hosts}]
+---${more}`;
+
+function meshOf(text: string) {
+  const read = readResources(text, "documents");
+  const state = {
+    resources: read.resources.map((document) => ({ document, revision: 1 })),
+    hosts: HOSTS,
+  };
+  const catalog = new EmbeddedCatalog().view({
+    ...{ resources: read.resources, hosts: HOSTS, reservations: [], discovered: [], nowMs: 0 },
+  });
+  if (!catalog.ok) throw new Error(JSON.stringify(catalog.error));
+  const gateways = networkGateways(state);
+  const common = { trustDomain: "mesh", rootNamespace: "istio-system" };
+  const at = (name: string) =>
+    compile({
+      ...{
+        epoch: 1,
+        version: 1,
+        host: HOSTS.find((host) => host.name === name) ?? { name, addresses: [] },
+      },
+      mesh: { ...common, outboundPolicy: "allow_any", networkGateways: gateways },
+      resources: read.resources,
+      ...catalog.value,
+      ...{ slots: new SlotBook(16, 5_000).draft(), ports: new PortBook().draft() },
+    });
+  return { gateways, at, networks: new HostNetworks(state, gateways), problems: read.problems };
+}
+
+/** [where it is, the server name, by which gateway] of each endpoint of the service's port 80. */
+const waysIn = ({ clusters, endpoints }: Snapshot) =>
+  (clusters.find(({ name }) => name === "outbound|80||web.default.mesh")?.endpoints ?? []).map(
+    (index) => {
+      const { id, mesh } = endpoints[index] ?? {};
+      return [id, mesh?.serverName, mesh?.gateways?.map(({ address }) => address).join()];
+    },
+  );
+const DIRECT = [
+  ["10.0.0.1:80", "80.web.on-a.default.ironmesh", undefined],
+  ["10.0.0.3:80", "80.web.on-free.default.ironmesh", undefined],
+];
+const FAR = ["there/10.0.0.1:80", "80.web.on-b.default.b.ironmesh", "203.0.113.9"];
+
+test("hosts of another network are called by its gateways, those of one's own and of none directly", () => {
+  const { at, gateways } = meshOf(resources());
+  expect(gateways).toEqual([
+    {
+      ...{ network: "there", host: "gate", address: "203.0.113.9", port: 15_443 },
+      services: ["*.local"],
+    },
+  ]);
+  expect(waysIn(at("a").snapshot).sort()).toEqual([...DIRECT, FAR].sort());
+  // A network without a gateway is reached directly, as in Istio; and so is every host from one of no network.
+  for (const host of ["gate", "free"])
+    expect(waysIn(at(host).snapshot).every(([, , gateway]) => gateway === undefined)).toBe(true);
+});
+
+test("each part of a gateway's declaration counts", () => {
+  const ways = (changes: Changes) => waysIn(meshOf(resources(changes)).at("a").snapshot);
+  const [, , address] = ways({ publicAddress: "" }).find(([id]) => id === FAR[0]) ?? [];
+  expect(address).toBe("10.0.0.9");
+  for (const without of [
+    { mode: "PASSTHROUGH" },
+    { gateLabels: "topology.istio.io/network: there" },
+    { gateLabels: "east: west" },
+  ])
+    expect(ways(without).every(([, , gateway]) => gateway === undefined)).toBe(true);
+  for (const [hosts, isExposed] of [
+    ['"*"', true],
+    ["web.default.svc.cluster.local", true],
+    ["web.default.mesh", true],
+    ["./web.default.svc", true],
+    ["other/*", false],
+    ['"*.example.com"', false],
+  ] as const)
+    expect([hosts, ways({ hosts }).some(([id]) => id === FAR[0])]).toEqual([hosts, isExposed]);
+});
+
+test("what a gateway cannot pass on is left out, and told", () => {
+  const more = `
+apiVersion: security.istio.io/v1
+kind: PeerAuthentication
+metadata: { name: plain }
+spec: { mtls: { mode: DISABLE } }
+`;
+  const told = (text: string) =>
+    meshOf(text)
+      .at("a")
+      .problems.filter(({ reason }) => reason.includes("in another network"))
+      .map(({ reason }) => reason.slice(reason.lastIndexOf(": ") + 2));
+  expect(told(resources())).toEqual(["gateways between networks carry no datagrams"]);
+  expect(told(resources({ more }))).toContain(
+    "gateways between networks carry mTLS between agents alone",
+  );
+  expect(told(resources({ hosts: "other/*" }))).toContain(
+    "no gateway there has the service among its `hosts`",
+  );
+});
+
+test("a gateway passes on the names of its own network's hosts, and no others", () => {
+  const { snapshot } = meshOf(resources()).at("gate");
+  const [{ serves } = { serves: undefined }] = snapshot.gateways ?? [];
+  if (serves?.is !== "tls") throw new Error("no port with TLS");
+  const [server] = serves.servers;
+  expect(server?.serverNames).toEqual(["80.web.on-b.default.b.ironmesh"]);
+  if (server?.serves.is !== "tcp") throw new Error("TLS is ended there");
+  const [route] = server.serves.routes;
+  const cluster = snapshot.clusters[route?.destinations[0]?.cluster ?? -1];
+  expect(cluster?.endpoints.map((index) => snapshot.endpoints[index]?.id)).toEqual([
+    "10.0.0.1:15008",
+  ]);
+  const nowhere = meshOf(resources({ gateLabels: "east: west" })).at("gate");
+  expect(nowhere.problems.map(({ reason }) => reason)).toContainEqual(
+    expect.stringContaining("which is in no network"),
+  );
+});
+
+test("members of networks with a gateway between them do not ask each other how they are", () => {
+  const { networks } = meshOf(resources());
+  expect(
+    [
+      ["a", "b"],
+      ["b", "a"],
+      ["b", "gate"],
+      ["a", "free"],
+      ["b", "free"],
+    ].map(([one = "", other = ""]) => networks.areNeighbours(one, other)),
+  ).toEqual([false, false, true, true, true]);
+  const { networks: open } = meshOf(resources({ mode: "PASSTHROUGH" }));
+  expect([open.areNeighbours("a", "b"), open.isSameAs(networks)]).toEqual([true, false]);
+});
+
+test("a host that two Workloads put in two networks is in the first one's, and told", () => {
+  const more = workload("b", "topology.istio.io/network: elsewhere", "process: { uid: 1001 }");
+  const { at } = meshOf(resources({ more: more.replace("on-b", "later-on-b") }));
+  expect(at("b").problems.map(({ reason }) => reason)).toContainEqual(
+    expect.stringContaining("is ignored for host b, which is in elsewhere by Workload"),
+  );
+});

@@ -1,0 +1,90 @@
+// Gateways between networks, as all agents are told of them: hosts with a Workload that an AUTO_PASSTHROUGH server of a Gateway selects.
+import { networksOfHosts } from "../../agent/api/networks.ts";
+import { readWorkload } from "../../agent/api/resource.ts";
+import type { NetworkGateway } from "../../agent/api/session/session.ts";
+import { areApart, exposedBy } from "../../agent/policy/networks.ts";
+import type { MeshState } from "../store/store.ts";
+import { edgeGateways } from "./gateways.ts";
+
+/** A host that may not hold the Workload's account serves nothing. */
+export function networkGateways({
+  resources,
+  hosts,
+}: Pick<MeshState, "resources" | "hosts">): readonly NetworkGateway[] {
+  const documents = resources.map(({ document }) => document);
+  const networks = networksOfHosts(documents);
+  if (networks.size === 0) return [];
+  const passing = edgeGateways(resources).flatMap(({ servers, namespace, isFor }) =>
+    servers
+      .filter(({ tls }) => tls?.mode === "AUTO_PASSTHROUGH")
+      .map(({ port, ...server }) => ({
+        port: port.number,
+        services: exposedBy(server, namespace),
+        isFor,
+      })),
+  );
+  if (passing.length === 0) return [];
+  const records = new Map(hosts.map((host) => [host.name, host]));
+  const found = documents.flatMap((document): NetworkGateway[] => {
+    if (document.kind !== "Workload") return [];
+    const { process, serviceAccount, hosts: names, publicAddress } = readWorkload(document);
+    const { namespace, name, labels = {} } = document.metadata;
+    if (process.agent !== true) return [];
+    return names.flatMap((host) => {
+      const record = records.get(host);
+      const network = networks.get(host);
+      const address = publicAddress ?? record?.addresses[0];
+      const isGranted = record?.serviceAccounts.includes(`${namespace}/${serviceAccount}`) === true;
+      if (network === undefined || address === undefined || !isGranted) return [];
+      return passing
+        .filter(({ isFor }) => isFor({ labels, namespace, name }))
+        .map(({ port, services }) => ({ network, host, address, port, services }));
+    });
+  });
+  return found.sort((a, b) => (keyOf(a) < keyOf(b) ? -1 : 1));
+}
+
+const keyOf = ({ network, host, port }: NetworkGateway): string => `${network} ${host} ${port}`;
+
+/** Which hosts reach each other without a gateway. */
+export class HostNetworks {
+  readonly #networks: ReadonlyMap<string, string>;
+  readonly #gateways: readonly NetworkGateway[];
+
+  constructor(
+    { resources }: Pick<MeshState, "resources"> = { resources: [] },
+    gateways: readonly NetworkGateway[] = [],
+  ) {
+    this.#gateways = gateways;
+    this.#networks =
+      gateways.length === 0
+        ? new Map()
+        : networksOfHosts(resources.map(({ document }) => document));
+  }
+
+  /** Hosts with the same result have the same neighbours. */
+  networkOf(host: string): string | undefined {
+    return this.#networks.get(host);
+  }
+
+  /** By name. */
+  areNeighbours(one: string, other: string): boolean {
+    const [here, there] = [this.#networks.get(one), this.#networks.get(other)];
+    return !areApart(here, there, this.#gateways) && !areApart(there, here, this.#gateways);
+  }
+
+  /** None: one reaches the other directly. */
+  gatewaysBetween(from: string, to: string): readonly NetworkGateway[] {
+    const there = this.#networks.get(to);
+    if (!areApart(this.#networks.get(from), there, this.#gateways)) return [];
+    return this.#gateways.filter(({ network }) => network === there);
+  }
+
+  isSameAs(other: HostNetworks): boolean {
+    return this.#text === other.#text;
+  }
+
+  get #text(): string {
+    return JSON.stringify([[...this.#networks], this.#gateways.map(({ network }) => network)]);
+  }
+}

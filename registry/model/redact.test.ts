@@ -1,0 +1,78 @@
+import { expect, test } from "bun:test";
+import * as z from "zod";
+import { SPEC_SCHEMAS } from "../../agent/api/parse-resource.ts";
+import { isMapping } from "../../agent/api/schema/metadata.ts";
+import { editLines } from "./edit-lines.ts";
+import { isSecret, withoutSecrets, withoutUrlSecrets } from "./redact.ts";
+
+const SECRET_LIKE =
+  /secret|token|passw|key|credential|header|cookie|bearer|env(?!oy)|body|inline|jwk|metadata|param|args|command/i;
+/** These fields hold names, paths of files or settings. A new field belongs here, or in SECRET_FIELD of redact.ts. */
+const PUBLIC = `
+allowCredentials allowHeaders caCertCredentialName caCertCredentialNames cookie credentialName credentialNames
+environment exposeHeaders forwardOriginalToken fromCookies fromHeaders fromParams header headersToDownstreamOnAllow
+headersToDownstreamOnDeny headersToUpstreamOnAllow httpCookie httpHeaderName httpQueryParameterName
+includeRequestBodyInCheck includeRequestHeadersInCheck jwksUri jwks_uri key metadata outputClaimToHeaders
+outputPayloadToHeader privateKey
+`;
+
+/** The names of the fields that are not hidden, and not inside a hidden one. */
+function* shownNames(schema: unknown): Iterable<string> {
+  if (typeof schema !== "object" || schema === null) return;
+  for (const [keyword, inner] of Object.entries(schema)) {
+    if (keyword !== "properties" || !isMapping(inner)) yield* shownNames(inner);
+    else
+      for (const [name, field] of Object.entries(inner))
+        if (!isSecret(name, {})) yield* [name, ...shownNames(field)];
+  }
+}
+
+test("each field with a name like a secret's is hidden, or was judged public", () => {
+  const names = Object.values(SPEC_SCHEMAS).flatMap((schema) => [
+    ...shownNames(z.toJSONSchema(schema, { io: "input", unrepresentable: "any" })),
+  ]);
+  const suspects = [...new Set(names)].filter((name) => SECRET_LIKE.test(name));
+  expect(suspects.sort()).toEqual(PUBLIC.trim().split(/\s+/));
+});
+
+test.each([
+  ["https://idp?user=a@b.example&key=s3cret", "https://idp?(hidden)"],
+  ["https://ann:p@s3cret@idp/keys", "https://(hidden)@idp/keys"],
+  ["https://ann:s3cret@idp/a@b?key=s3cret", "https://(hidden)@idp/a@b?(hidden)"],
+])("an @ in %s uncovers no secret", (url, shown) => {
+  expect(withoutUrlSecrets(url)).toBe(shown);
+});
+
+/** The audit's text for a new field, a changed field and a new mapping, and the page's text. */
+function shownTexts(spec: Record<string, string>, field: string): string[] {
+  const [metadata, kind] = [{ name: "a", namespace: "default" }, "VirtualService"] as const;
+  const of = (inner: unknown) => ({ apiVersion: "v1", kind, metadata, spec: { inner } });
+  const after = of(spec);
+  const earlier = [{ ...spec, [field]: undefined }, { ...spec, [field]: "/old" }, undefined];
+  const edits = earlier.map((one) => ({ before: of(one), after, subject: after }));
+  return [...editLines(edits), JSON.stringify(withoutSecrets(after))];
+}
+
+test.each([
+  ["jwksUri", "https://idp/keys?s3cret"],
+  ["uri", "/in?s3cret?a=b"],
+  ["jwksUri", "https://ann:s3cret?s3cret@idp/keys"],
+  ["jwksUri", "https://idp:8443?a@s3cret"],
+  ["regex", "/in\\?s3cret"],
+  ["regex", "/in?key=s3cret"],
+])("the audit and the page hide the secret of %s: %s", (field, text) => {
+  for (const shown of shownTexts({ [field]: text }, field)) {
+    expect(shown).toContain("(hidden)");
+    expect(shown).not.toContain("s3cret");
+  }
+});
+
+test.each([
+  ["regex", {}],
+  ["match", {}],
+  ["value", { type: "RegularExpression" }],
+])("the operator ? of a regular expression in %s stays visible", (field, others) => {
+  const regex = "(?i)/colou?r/?.*";
+  for (const shown of shownTexts({ ...others, [field]: regex }, field))
+    expect(shown).toContain(regex);
+});

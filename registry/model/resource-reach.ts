@@ -1,0 +1,238 @@
+// Finds the workloads, services and gateways that each policy or route names, with the functions that agents compile by.
+// It does not tell which of two resources for the same target wins: `meshctl explain` and `meshctl config` do.
+import type { Reach, ResourceName } from "../../agent/api/operator/page-views.ts";
+import {
+  isKind,
+  kindOf,
+  ROOT_NAMESPACE,
+  readBackendTlsPolicy,
+  readDestinationRule,
+  readGateway,
+  readListenerSet,
+  readRollout,
+  readServiceEntry,
+  readSidecar,
+  readVirtualService,
+  titleOf,
+} from "../../agent/api/resource.ts";
+import type { ParentRefSpec } from "../../agent/api/schema/route-refs.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import { labelsText } from "../../agent/api/summary.ts";
+import {
+  ProblemList,
+  type Sources,
+  sortSources,
+} from "../../agent/policy/compile/inputs/sources.ts";
+import { serves } from "../../agent/policy/compile/routes/listeners.ts";
+import { reachOf } from "../../agent/policy/compile/workloads/policy-targets.ts";
+import { governedOf } from "../../agent/policy/compile/workloads/workloads.ts";
+import { HostBook, wildcardHolds } from "../../agent/policy/match/hosts.ts";
+import { type Labels, labelsHold } from "../../agent/policy/match/labels.ts";
+import type { MeshFacts } from "./mesh-index.ts";
+
+type Workload = ReturnType<typeof governedOf>;
+type Policy = Parameters<typeof reachOf>[0]["spec"];
+type Found = Pick<Reach, "scope"> & Partial<Reach>;
+
+const WHOLE_MESH = "the whole mesh";
+const pairsOf = (labels: Labels): string[] => Object.entries(labels).map((pair) => pair.join("="));
+const placeOf = ({ namespace, name }: Omit<ResourceName, "kind">): string => `${namespace}/${name}`;
+const nameKey = (one: ResourceName): string => `${one.kind} ${placeOf(one)}`;
+
+export const resourceNameOf = (document: ResourceDocument): ResourceName => ({
+  kind: kindOf(document),
+  namespace: document.metadata.namespace,
+  name: document.metadata.name,
+});
+
+/** An index of one version of the mesh. */
+export class ResourceReach {
+  readonly #facts: MeshFacts;
+  readonly #hosts: HostBook;
+  readonly #sources: Sources;
+  readonly #workloads: readonly Workload[];
+  /** By `NAME=VALUE` of each label, and by the name of each target that they back. */
+  readonly #index = new Map<string, Workload[]>();
+  readonly #gateways: readonly Workload[];
+  readonly #documents: ReadonlyMap<string, ResourceDocument>;
+
+  constructor(facts: MeshFacts) {
+    this.#facts = facts;
+    this.#hosts = new HostBook([...facts.services.values()]);
+    this.#sources = sortSources(facts.resources, new ProblemList());
+    this.#workloads = this.#sources.Workload.map((one) =>
+      governedOf(one, this.#sources, this.#hosts),
+    );
+    this.#gateways = this.#workloads.filter(({ spec }) => spec.process.agent === true);
+    this.#documents = new Map(facts.resources.map((one) => [nameKey(resourceNameOf(one)), one]));
+    for (const one of this.#workloads)
+      for (const key of [...pairsOf(one.labels), ...one.backs.map(({ name }) => name)])
+        if (this.#index.get(key)?.push(one) === undefined) this.#index.set(key, [one]);
+  }
+
+  /** Undefined: the resource is no policy or route. */
+  of(document: ResourceDocument): Reach | undefined {
+    const found = this.#find(document);
+    if (found === undefined) return undefined;
+    const { scope, workloads, services, parents } = found;
+    const lists = [workloads, services, parents].filter((list) => list !== undefined);
+    return {
+      scope,
+      workloads: [...new Set(workloads)].sort(),
+      services: [...new Set(services)].sort(),
+      parents: parents ?? [],
+      isEmpty: lists.length > 0 && lists.every((list) => list.length === 0),
+    };
+  }
+
+  #find(document: ResourceDocument): Found | undefined {
+    const kind = kindOf(document);
+    const { namespace } = document.metadata;
+    if (!isKind(kind)) return undefined;
+    switch (kind) {
+      case "AuthorizationPolicy":
+      case "RequestAuthentication":
+      case "RateLimit":
+      case "ConcurrencyLimit":
+        return this.#selected(namespace, document.spec as Policy, true);
+      case "PeerAuthentication": {
+        const found = this.#selected(namespace, document.spec as Policy, false);
+        const isIgnored = namespace === ROOT_NAMESPACE && found.scope !== WHOLE_MESH;
+        return isIgnored ? { ...found, workloads: [] } : found;
+      }
+      case "Telemetry":
+      case "ProxyConfig":
+        return this.#selected(namespace, document.spec as Policy, false);
+      case "Sidecar": {
+        const matchLabels = readSidecar(document).workloadSelector?.labels;
+        return this.#selected(namespace, { selector: { matchLabels } }, false);
+      }
+      case "VirtualService":
+        return this.#routed(document);
+      case "DestinationRule":
+        return this.#called([readDestinationRule(document).host], namespace);
+      case "ServiceEntry":
+        return this.#called(readServiceEntry(document).hosts, namespace);
+      case "Rollout":
+        return this.#called([readRollout(document).from.host], namespace);
+      case "BackendTLSPolicy":
+        return this.#attached(readBackendTlsPolicy(document).targetRefs, namespace);
+      case "HTTPRoute":
+      case "GRPCRoute":
+      case "TCPRoute":
+      case "TLSRoute":
+      case "UDPRoute": {
+        const { parentRefs = [] } = document.spec as { readonly parentRefs?: ParentRefSpec[] };
+        return this.#attached(parentRefs, namespace);
+      }
+      case "ListenerSet":
+        return this.#attached([readListenerSet(document).parentRef], namespace);
+      case "Gateway":
+      case "KubernetesGateway":
+        return { scope: "the workloads that serve it", workloads: this.#servers(document) };
+      case "ReferenceGrant":
+        return { scope: `references to namespace ${namespace}` };
+      case "MeshConfig":
+      case "GatewayClass":
+        return { scope: WHOLE_MESH };
+      case "Workload":
+      case "WorkloadEntry":
+      case "WorkloadGroup":
+      case "TaskWorkload":
+        return undefined;
+    }
+  }
+
+  /** `selectsEverywhere`: a selector of this kind in the root namespace also reaches other namespaces. */
+  #selected(namespace: string, spec: Policy, selectsEverywhere: boolean): Found {
+    const { selector: { matchLabels = {} } = {}, targetRefs } = spec;
+    const [label] = pairsOf(matchLabels);
+    const root = selectsEverywhere || label === undefined ? ROOT_NAMESPACE : "";
+    const indexed = (key = ""): readonly Workload[] => this.#index.get(key) ?? [];
+    const candidates =
+      targetRefs?.flatMap(({ name }) => [...indexed(name), ...this.#gateways]) ??
+      (label === undefined ? this.#workloads : indexed(label));
+    const workloads = candidates.filter((one) => reachOf({ namespace, spec }, one, root));
+    const where = namespace === root ? WHOLE_MESH : `namespace ${namespace}`;
+    const scope =
+      targetRefs?.map(({ kind, name }) => `${kind} ${name}`).join(", ") ??
+      (label === undefined ? where : `${labelsText(matchLabels)} in ${where}`);
+    return { scope, workloads: workloads.map(placeOf) };
+  }
+
+  #called(written: readonly string[], namespace: string): Found {
+    const { services: all } = this.#facts;
+    const hosts = written.map((host) => this.#hosts.resolve(host, namespace));
+    const services = hosts.flatMap((host) => [
+      ...(all.has(host) ? [host] : []),
+      ...(host.startsWith("*") ? all.keys().filter((one) => wildcardHolds(host, one)) : []),
+    ]);
+    return { scope: `calls to ${hosts.join(", ")}`, services };
+  }
+
+  #routed(document: ResourceDocument): Found {
+    const { namespace, name } = document.metadata;
+    const {
+      hosts,
+      gateways = ["mesh"],
+      http = [],
+      tcp = [],
+      tls = [],
+    } = readVirtualService(document);
+    if (hosts === undefined) {
+      const parents = this.#facts.resources.filter(
+        (one) =>
+          one.kind === "VirtualService" &&
+          readVirtualService(one).http?.some(
+            ({ delegate }) =>
+              delegate?.name === name &&
+              (delegate.namespace ?? one.metadata.namespace) === namespace,
+          ),
+      );
+      return { scope: "calls that are delegated to it", parents: parents.map(resourceNameOf) };
+    }
+    const matches = [...http, ...tcp, ...tls].flatMap(({ match = [] }) => match);
+    const named = new Set([...gateways, ...matches.flatMap((one) => one.gateways ?? [])]);
+    const isForMesh = named.delete("mesh");
+    const parents = [...named].map((text) => {
+      const [gateway = "", within = namespace] = text.split("/").reverse();
+      return { kind: "Gateway", namespace: within, name: gateway };
+    });
+    return {
+      ...(isForMesh ? this.#called(hosts, namespace) : { scope: `calls to ${hosts.join(", ")}` }),
+      parents: parents.filter((one) => this.#documents.has(nameKey(one))),
+    };
+  }
+
+  /** References of the Gateway API. */
+  #attached(
+    references: readonly Pick<ParentRefSpec, "kind" | "namespace" | "name">[],
+    own: string,
+  ): Found {
+    const named = references.map(({ kind = "Gateway", namespace = own, name }) => ({
+      kind,
+      namespace,
+      name,
+    }));
+    const [services, parents]: [string[], ResourceName[]] = [[], []];
+    for (const one of named) {
+      const kind = one.kind === "Gateway" ? "KubernetesGateway" : one.kind;
+      const stored = this.#documents.get(nameKey({ ...one, kind }));
+      const ofEntry = stored?.kind === "ServiceEntry" ? readServiceEntry(stored).hosts : [];
+      const hosts = kind === "Service" ? [one.name] : ofEntry;
+      services.push(...(this.#called(hosts, one.namespace).services ?? []));
+      if (stored !== undefined) parents.push(resourceNameOf(stored));
+    }
+    return { scope: named.map(nameKey).join(", ") || "no parent", services, parents };
+  }
+
+  #servers(document: ResourceDocument): string[] {
+    const isIstios = kindOf(document) === "Gateway";
+    const whole = this.#sources.KubernetesGateway.find(({ title }) => title === titleOf(document));
+    const isServer = (one: Workload): boolean =>
+      isIstios
+        ? labelsHold(readGateway(document).selector ?? {}, one.labels)
+        : whole !== undefined && serves(one, whole);
+    return this.#gateways.filter(isServer).map(placeOf);
+  }
+}

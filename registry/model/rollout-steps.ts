@@ -1,0 +1,174 @@
+// How a Rollout goes from one status to the next. Pure: the spec, the status, what was counted and the time in, the next status out.
+
+import type { RolloutSpec } from "../../agent/api/ironmesh/rollout.ts";
+import type { RolloutAction, RolloutStatus } from "../../agent/api/ironmesh/rollout-status.ts";
+import { canonicalJson, readRollout, refOf } from "../../agent/api/resource.ts";
+import { parseDuration } from "../../agent/api/schema/duration.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import { err, ok, type Result } from "../../agent/base/result.ts";
+import {
+  FAILED,
+  type Group,
+  judge,
+  latencyOfShare,
+  REFUSED,
+  requestsOf,
+  type Verdict,
+} from "../../agent/policy/canary-analysis.ts";
+import type { Seen } from "./rollout-sums.ts";
+
+const STEPS: readonly number[] = [1, 5, 25, 50];
+const STEP_MS = 60_000;
+const STEP_REQUESTS = 100;
+
+/** Undefined: it stays as it is. */
+export type Steer = (spec: RolloutSpec, status: RolloutStatus) => RolloutStatus | undefined;
+
+/** When it is. */
+export interface Moment {
+  /** Wall clock. */
+  readonly nowMs: number;
+  /** For how long the step has lasted. */
+  readonly lastedMs: number;
+  /** Agents had time to tell: what is not known yet is not there. */
+  readonly isComplete: boolean;
+}
+
+/** `name`: `NAMESPACE/NAME` */
+export const isRollout = ({ kind, metadata }: ResourceDocument, name: string): boolean =>
+  kind === "Rollout" && `${metadata.namespace}/${metadata.name}` === name;
+
+/** One that is stored as it is written goes on where it stands; a new or changed one begins. */
+export const withStatuses = (
+  documents: readonly ResourceDocument[],
+  stored: ReadonlyMap<string, ResourceDocument>,
+  nowMs: number,
+): ResourceDocument[] =>
+  documents.map((document) => {
+    if (document.kind !== "Rollout") return document;
+    const before = stored.get(refOf(document));
+    const isSame = canonicalJson(before?.spec) === canonicalJson(document.spec);
+    const status = isSame ? before?.status : undefined;
+    return {
+      ...document,
+      status: status ?? atStep(readRollout(document), 0, nowMs, before?.status),
+    };
+  });
+
+/** Later than the one before it, whatever the clocks of several servers say: it is the step's name. */
+const after = (nowMs: number, before: RolloutStatus | undefined): number =>
+  Math.max(nowMs, (before?.sinceMs ?? 0) + 1);
+
+function atStep(
+  { to, steps }: RolloutSpec,
+  step: number,
+  nowMs: number,
+  before: RolloutStatus | undefined,
+): RolloutStatus {
+  const weight = (steps ?? STEPS)[step];
+  const sinceMs = after(nowMs, before);
+  const version = to.subset ?? to.host;
+  if (weight !== undefined)
+    return { phase: "running", step, weight, sinceMs, reason: `${weight} % to ${version}` };
+  const reason = `all requests go to ${version}: write that into your routes, then delete the Rollout`;
+  return { phase: "done", step, weight: 100, sinceMs, reason };
+}
+
+const returned = (before: RolloutStatus, nowMs: number, reason: string): RolloutStatus => ({
+  phase: "returned",
+  step: before.step,
+  weight: 0,
+  sinceMs: after(nowMs, before),
+  reason,
+});
+
+/** The next state by these counts; undefined: no change. */
+export function advance(
+  spec: RolloutSpec,
+  status: RolloutStatus,
+  seen: Seen,
+  { nowMs, lastedMs, isComplete }: Moment,
+): RolloutStatus | undefined {
+  if (status.phase !== "running" && status.phase !== "paused") return undefined;
+  const verdict = verdictOn(spec, seen);
+  const reason = objectionOf(verdict, seen);
+  if (reason !== undefined)
+    return returned(status, nowMs, `${reason} at ${status.weight} %: ${figuresOf(seen)}`);
+  const duration = parseDuration(spec.stepDuration ?? "");
+  const isOver = lastedMs >= (duration.ok ? duration.value : STEP_MS);
+  if (status.phase === "paused" || !isOver || !isComplete || verdict.is === "pause")
+    return undefined;
+  return atStep(spec, status.step + 1, nowMs, status);
+}
+
+const OBJECTIONS = {
+  failures: "it failed more than the old version",
+  refusals: "it refused more than the old version (4xx)",
+  latency: "it was slower than the old version",
+};
+
+function objectionOf(verdict: Verdict, { stoppedAt }: Seen): string | undefined {
+  if (verdict.is === "return") return OBJECTIONS[verdict.because];
+  return stoppedAt && `the agent of ${stoppedAt} saw it do worse than the old version`;
+}
+
+const figuresOf = ({ before, now }: Seen): string =>
+  `${groupText(now)}; the old version: ${groupText(before)}`;
+
+function groupText(group: Group): string {
+  const refused = group[REFUSED] === 0 ? "" : `, ${group[REFUSED]} refused`;
+  const p95Ms = latencyOfShare(group, 0.95);
+  const latency = p95Ms === undefined ? "" : `, p95 ${p95Ms} ms`;
+  return `${group[FAILED]} of ${requestsOf(group)} failed${refused}${latency}`;
+}
+
+/** In words; undefined: it waits for nothing. */
+export function waitsFor(
+  spec: RolloutSpec,
+  { phase }: RolloutStatus,
+  seen: Seen,
+): string | undefined {
+  if (phase !== "running") return undefined;
+  const verdict = verdictOn(spec, seen);
+  if (verdict.is === "go_on") return "the end of its step";
+  if (verdict.is === "pause" && verdict.because === "doubt") return "a clearer difference";
+  if (seen.agents === 0) return "requests: no agent tells of any";
+  const { stepRequests = STEP_REQUESTS } = spec;
+  const answered = requestsOf(seen.now);
+  if (answered >= stepRequests) return "requests to the old version, to compare with";
+  return `more requests: the new version answered ${answered} of ${stepRequests}`;
+}
+
+/** Recent counts weigh as much as the totals since the step began. */
+function verdictOn({ stepRequests = STEP_REQUESTS }: RolloutSpec, seen: Seen): Verdict {
+  const recent = judge(seen.recent.before, seen.recent.now, 0);
+  return recent.is === "return" ? recent : judge(seen.before, seen.now, stepRequests);
+}
+
+/** Applies an operator's command. The error says why it cannot hold. */
+export function steered(
+  action: RolloutAction,
+  {
+    spec,
+    status,
+    who,
+    nowMs,
+  }: { spec: RolloutSpec; status: RolloutStatus; who: string; nowMs: number },
+): Result<RolloutStatus, string> {
+  const { phase } = status;
+  if (phase === "done" && action !== "abort")
+    return err("it is done, the new version has all requests: `abort` gives them back");
+  switch (action) {
+    case "pause":
+      if (phase === "paused") return err("it is paused already: `promote` goes on");
+      if (phase === "returned")
+        return err("the old version has all requests: `promote` begins anew");
+      // Its counters go on.
+      return ok({ ...status, phase: "paused", reason: `paused by ${who} at ${status.weight} %` });
+    case "promote":
+      return ok(atStep(spec, phase === "returned" ? 0 : status.step + 1, nowMs, status));
+    case "abort":
+      if (phase === "returned") return err("the old version has all requests already");
+      return ok(returned(status, nowMs, `aborted by ${who} at ${status.weight} %`));
+  }
+}

@@ -1,0 +1,136 @@
+// Agents' reports of rollouts, summed up: of this server's hosts, and of other servers for theirs. In all since a step began, and of late: a version that
+// was good for days must not live on that.
+import type { RolloutFigures } from "../../agent/api/ironmesh/rollout-status.ts";
+import { type Group, NO_REQUESTS, requestsOf } from "../../agent/policy/canary-analysis.ts";
+
+/** An agent tells all again every 10 s, changed or not. */
+const FRESH_MS = 30_000;
+/** Of the new version: then what is seen of late begins anew. */
+const RECENT_MAX = 2_000;
+
+export interface Pair {
+  readonly before: Group;
+  readonly now: Group;
+}
+
+export interface Seen extends Pair {
+  readonly recent: Pair;
+  /** Agents that tell of it. */
+  readonly agents: number;
+  /** A host whose agent has stopped sending to the new version. */
+  readonly stoppedAt?: string | undefined;
+}
+
+/** A server's report of a rollout to the others. */
+export interface SharedSum extends Pair {
+  readonly name: string;
+  readonly sinceMs: number;
+  readonly agents: number;
+  readonly stoppedAt?: string | undefined;
+}
+
+export interface ServerNote {
+  /** Of this run of the server. */
+  readonly server: string;
+  readonly rollouts: readonly SharedSum[];
+}
+
+interface Told {
+  readonly atMs: number;
+  readonly rollouts: readonly SharedSum[];
+}
+
+export class RolloutSums {
+  readonly #hosts = new Map<string, Told>();
+  #servers: ReadonlyMap<string, Told> = new Map();
+  readonly #recent = new Map<string, Pair & { readonly sinceMs: number }>();
+
+  /** True: its agent has stopped a version since it told last. */
+  hear(host: string, rollouts: readonly RolloutFigures[], nowMs: number): boolean {
+    const before = this.#hosts.get(host);
+    const sums = rollouts.map(({ isStopped, ...rest }) => ({
+      ...rest,
+      agents: 1,
+      stoppedAt: isStopped ? host : undefined,
+    }));
+    this.#grow(before, sums);
+    this.#hosts.set(host, { atMs: nowMs, rollouts: sums });
+    const stops = ({ rollouts: told }: Told): number =>
+      told.filter(({ stoppedAt }) => stoppedAt !== undefined).length;
+    return stops({ atMs: nowMs, rollouts: sums }) > (before === undefined ? 0 : stops(before));
+  }
+
+  /** All that other servers tell now. */
+  hearServers(notes: readonly ServerNote[], nowMs: number): void {
+    for (const { server, rollouts } of notes) this.#grow(this.#servers.get(server), rollouts);
+    this.#servers = new Map(notes.map(({ server, ...rest }) => [server, { ...rest, atMs: nowMs }]));
+  }
+
+  forget(): void {
+    this.#hosts.clear();
+    this.#recent.clear();
+  }
+
+  /** Of hosts that are connected and tell, for other servers. */
+  own(connected: readonly string[], nowMs: number): readonly SharedSum[] {
+    const sums = new Map<string, SharedSum>();
+    for (const host of connected) {
+      const told = this.#hosts.get(host);
+      if (told === undefined || nowMs - told.atMs > FRESH_MS) continue;
+      for (const one of told.rollouts) {
+        const key = `${one.name} ${one.sinceMs}`;
+        const known = sums.get(key);
+        sums.set(key, known === undefined ? one : joined(known, one));
+      }
+    }
+    return [...sums.values()];
+  }
+
+  seen(own: readonly SharedSum[], name: string, sinceMs: number): Seen {
+    const nothing = { ...NOTHING, name, sinceMs, agents: 0 };
+    const others = [...this.#servers.values()].flatMap(({ rollouts }) => rollouts);
+    const sum = [...own, ...others]
+      .filter((one) => one.name === name && one.sinceMs === sinceMs)
+      .reduce<SharedSum>(joined, nothing);
+    const recent = this.#recent.get(name);
+    return { ...sum, recent: recent?.sinceMs === sinceMs ? recent : NOTHING };
+  }
+
+  /** The increase since the last report of a sender that reports totals. */
+  #grow(before: Told | undefined, rollouts: readonly SharedSum[]): void {
+    for (const one of rollouts) {
+      const { name, sinceMs } = one;
+      const last = before?.rollouts.find(
+        (other) => other.name === name && other.sinceMs === sinceMs,
+      );
+      const known = this.#recent.get(name);
+      if (known !== undefined && known.sinceMs > sinceMs) continue; // of a step that is over
+      const isFull = requestsOf(known?.now ?? NO_REQUESTS) >= RECENT_MAX;
+      const sum = known?.sinceMs === sinceMs && !isFull ? known : NOTHING;
+      this.#recent.set(name, {
+        sinceMs,
+        before: plus(sum.before, growth(last?.before, one.before)),
+        now: plus(sum.now, growth(last?.now, one.now)),
+      });
+    }
+  }
+}
+
+const NOTHING: Pair = { before: NO_REQUESTS, now: NO_REQUESTS };
+
+const plus = (a: Group, b: Group): Group => a.map((count, i) => count + (b[i] ?? 0));
+
+/** A teller that started anew counts from 0. */
+function growth(last: Group | undefined, now: Group): Group {
+  if (last === undefined || now.some((count, i) => count < (last[i] ?? 0))) return now;
+  return now.map((count, i) => count - (last[i] ?? 0));
+}
+
+const joined = (a: SharedSum, b: SharedSum): SharedSum => ({
+  name: a.name,
+  sinceMs: a.sinceMs,
+  agents: a.agents + b.agents,
+  before: plus(a.before, b.before),
+  now: plus(a.now, b.now),
+  stoppedAt: a.stoppedAt ?? b.stoppedAt,
+});

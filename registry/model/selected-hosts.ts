@@ -1,0 +1,147 @@
+// Resolves `hostSelector` of Workloads into `hosts`. Agents of every version therefore receive the Workload that they always knew. Pure.
+import { canonicalJson, readWorkload, titleOf } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import { addTo } from "../../agent/base/add-to.ts";
+import type { Problem } from "../../agent/base/result.ts";
+import { labelsHold } from "../../agent/policy/match/labels.ts";
+import type { HostRecord, MeshState } from "../store/store.ts";
+
+type State = Pick<MeshState, "resources" | "hosts">;
+
+/** Two Workloads claim the same processes of a host. An agent would reject its whole configuration, so the loser skips that host. */
+export interface Clash {
+  readonly host: string;
+  /** Titles. A Workload that names the host wins over a selector, and an older selector wins over a newer one. */
+  readonly winner: string;
+  readonly loser: string;
+}
+
+interface Selection {
+  /** The hosts that each selector adds, sorted. */
+  readonly added: ReadonlyMap<ResourceDocument, readonly string[]>;
+  readonly clashes: readonly Clash[];
+}
+
+const hasSelector = (document: ResourceDocument): boolean =>
+  document.kind === "Workload" && readWorkload(document).hostSelector !== undefined;
+
+/** The state in which every Workload lists all of its hosts. One that matches no host has an empty list, and keeps its services. */
+export function withSelectedHosts<S extends State>(state: S): S {
+  const { added } = select(state);
+  if (added.size === 0) return state;
+  const resources = state.resources.map((stored) => {
+    const hosts = added.get(stored.document);
+    return hosts === undefined ? stored : { ...stored, document: resolved(stored.document, hosts) };
+  });
+  return { ...state, resources };
+}
+
+/** The document with the fields that agents receive, to check whether they can enforce it. */
+export const asSentToAgents = (document: ResourceDocument): ResourceDocument =>
+  hasSelector(document) ? resolved(document, []) : document;
+
+function resolved(document: ResourceDocument, added: readonly string[]): ResourceDocument {
+  const { hostSelector: _, hosts, ...spec } = readWorkload(document);
+  return { ...document, spec: { hosts: [...hosts, ...added], ...spec } };
+}
+
+export const clashesIn = (state: State): readonly Clash[] => select(state).clashes;
+
+function select({ resources, hosts }: State): Selection {
+  const workloads = resources
+    .map(({ document }) => document)
+    .filter(({ kind }) => kind === "Workload");
+  const selecting = workloads.filter(hasSelector).sort((a, b) => (ageOf(a) < ageOf(b) ? -1 : 1));
+  const added = new Map<ResourceDocument, readonly string[]>();
+  const clashes: Clash[] = [];
+  if (selecting.length === 0) return { added, clashes };
+  const candidatesOf = labelIndex(hosts);
+  const owners = new Map<string, string>();
+  const contested = new Set(selecting.map(processesOf));
+  for (const document of workloads) {
+    const processes = processesOf(document);
+    if (!contested.has(processes)) continue;
+    for (const host of readWorkload(document).hosts)
+      owners.set(`${host} ${processes}`, titleOf(document));
+  }
+  for (const document of selecting) {
+    const [title, processes] = [titleOf(document), processesOf(document)];
+    const names: string[] = [];
+    for (const { name: host } of matching(document, candidatesOf(document))) {
+      const winner = owners.get(`${host} ${processes}`);
+      if (winner === undefined) {
+        owners.set(`${host} ${processes}`, title);
+        names.push(host);
+      } else if (winner !== title) clashes.push({ host, winner, loser: title });
+    }
+    added.set(document, names.sort());
+  }
+  return { added, clashes };
+}
+
+/** Returns a lookup of the hosts that have a selector's rarest label, so that no selector looks at all hosts. */
+function labelIndex(hosts: State["hosts"]): (document: ResourceDocument) => State["hosts"] {
+  const byLabel = new Map<string, HostRecord[]>();
+  for (const host of hosts)
+    for (const name in host.labels) addTo(byLabel, `${name}=${host.labels[name]}`, host);
+  return (document) =>
+    Object.entries(readWorkload(document).hostSelector?.matchLabels ?? {})
+      .map((pair) => byLabel.get(pair.join("=")) ?? [])
+      .sort((a, b) => a.length - b.length)[0] ?? hosts;
+}
+
+function matching(document: ResourceDocument, hosts: State["hosts"]): State["hosts"] {
+  const wanted = readWorkload(document).hostSelector?.matchLabels ?? {};
+  return hosts.filter(({ labels = {} }) => labelsHold(wanted, labels));
+}
+
+const processKeys = new WeakMap<ResourceDocument, string>();
+
+/** Equal for Workloads that cannot share a host. Gateways have no processes, so they never clash. */
+function processesOf(document: ResourceDocument): string {
+  const known = processKeys.get(document);
+  if (known !== undefined) return known;
+  const { process } = readWorkload(document);
+  const key = process.agent === true ? titleOf(document) : canonicalJson(process);
+  processKeys.set(document, key);
+  return key;
+}
+
+const ageOf = (document: ResourceDocument): string =>
+  `${document.metadata.creationTimestamp ?? ""} ${titleOf(document)}`;
+
+/** Problems of an apply. `titles`: all documents of it. `put`: those that it changes; a clash that involves one of them is an error. */
+export function selectionProblems(
+  state: State,
+  titles: readonly string[],
+  put: readonly ResourceDocument[],
+): Problem[] {
+  if (titles.length === 0) return [];
+  const { added, clashes } = select(state);
+  const [asked, changed] = [new Set(titles), new Set(put.map(titleOf))];
+  const problems = new Map<string, Problem>();
+  for (const { host, winner, loser } of clashes) {
+    const [document, other] = asked.has(loser) ? [loser, winner] : [winner, loser];
+    if (!asked.has(document) || problems.has(`${document} ${other}`)) continue;
+    problems.set(`${document} ${other}`, {
+      document,
+      path: "spec.process",
+      reason: `are the processes of ${other} too, on host ${host}: change the process or the hosts of one of them`,
+      severity: changed.has(winner) || changed.has(loser) ? "error" : "warning",
+    });
+  }
+  const unmatched = [...added.keys()].filter(
+    (one) => asked.has(titleOf(one)) && matching(one, state.hosts).length === 0,
+  );
+  return [
+    ...problems.values(),
+    ...unmatched.map(
+      (document): Problem => ({
+        document: titleOf(document),
+        path: "spec.hostSelector",
+        reason: "matches no host yet: `meshctl host list` shows the labels of all hosts",
+        severity: "warning",
+      }),
+    ),
+  ];
+}

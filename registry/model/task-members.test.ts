@@ -1,0 +1,224 @@
+import { expect, test } from "bun:test";
+import type { DiscoveredTask } from "../../agent/api/operator/discovered.ts";
+import { checkResource } from "../../agent/api/parse-resource.ts";
+import { readWorkload } from "../../agent/api/resource.ts";
+import { UNKNOWN } from "../../agent/api/session/edges.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import { PLACES_ANNOTATION, readTaskPlaces, TASK_LABEL } from "../../agent/base/task-mark.ts";
+import { compile } from "../../agent/policy/compile/compile.ts";
+import { PortBook, SlotBook } from "../../agent/policy/compile/inputs/allocators.ts";
+import { sample } from "../../test/support/server/reporting-mesh.ts";
+import { EmbeddedCatalog } from "../catalog/embedded.ts";
+import { trialOn } from "../changes/check-compiles.ts";
+import type { MeshState } from "../store/store.ts";
+import { refusalOf } from "../traffic/edge-admission.ts";
+import { HostForms } from "./host-capabilities.ts";
+import { MeshFacts } from "./mesh-index.ts";
+import { withTaskMembers } from "./task-members.ts";
+import { UnitBook } from "./units.ts";
+
+const ours = (kind: string, name: string, spec: object): ResourceDocument => ({
+  ...{ apiVersion: "ironmesh.dev/v1", kind, spec },
+  metadata: { name, namespace: "default", labels: { app: name } },
+});
+const rule = (name = "api", more: object = {}) =>
+  ours("TaskWorkload", name, {
+    ...{ source: "mesos", mesos: { principal: "marathon", name: "api" }, serviceAccount: "api" },
+    services: [{ name, ports: [{ port: 80, protocol: "HTTP", taskPort: "http" }] }],
+    ...more,
+  });
+const task = (n: number, more: Partial<DiscoveredTask> = {}): DiscoveredTask => ({
+  ...{ source: "mesos", id: `f/${n}`, node: "a", address: "10.0.0.1", isReady: true },
+  ...{ facts: { principal: "marathon", name: "api" }, labels: {}, cgroups: [`mesos/c${n}`] },
+  ports: [{ name: "http", port: 31_000 + n }],
+  ...more,
+});
+const host = (name: string, address: string, ...serviceAccounts: string[]) => ({
+  ...{ name, serviceAccounts, addresses: [address], areAddressesPinned: false, joinedAtMs: 0 },
+});
+const HOSTS = [host("vm1", "10.0.0.1", "default/api"), host("vm2", "10.0.0.2")];
+
+/** Also checks that every host's agent compiles the result: an error would freeze the whole source. */
+function meshOf(documents: readonly ResourceDocument[], tasks: readonly DiscoveredTask[]) {
+  const stored: MeshState = {
+    ...{ epoch: 1, version: 1, hosts: HOSTS, allocations: [], discovered: [], secrets: [], tasks },
+    resources: documents.map((document) => ({ document, revision: 1 })),
+  };
+  const { state, unready, warnings } = withTaskMembers(stored);
+  const resources = state.resources.map(({ document }) => document);
+  const view = new EmbeddedCatalog().view({
+    ...state,
+    resources,
+    reservations: [],
+    unready,
+    nowMs: 0,
+  });
+  if (!view.ok) throw new Error(JSON.stringify(view.error));
+  const mesh = {
+    trustDomain: "t",
+    rootNamespace: "istio-system",
+    outboundPolicy: "allow_any",
+  } as const;
+  const publication = new UnitBook(new HostForms()).publish(state, view.value, mesh);
+  const { problems } = trialOn({ state, catalog: view.value, publication, mesh }, "vm1");
+  expect(problems.filter(({ severity }) => severity === "error")).toEqual([]);
+  return {
+    sent: publication.documentsFor("vm1"),
+    endpoints: view.value.endpoints.get("api.default.mesh"),
+    reasons: warnings.map(({ reason }) => reason),
+  };
+}
+
+test("each selected task is a Workload on its host, and an endpoint while it is ready", () => {
+  const starting = { isReady: false, cgroups: [] };
+  const docker = { cgroups: [], container: "mesos-c4" };
+  const { sent, endpoints, reasons } = meshOf(
+    [rule()],
+    [task(1), task(2, starting), task(3, starting), task(4, docker)],
+  );
+  expect(sent.map((one) => readWorkload(one).process)).toEqual([
+    ...[{ cgroups: ["mesos/c1"] }, { cgroups: [] }, { cgroups: [] }, { container: "mesos-c4" }],
+  ]);
+  expect(endpoints).toMatchObject(
+    [31_001, 31_004].map((targetPort) => ({
+      ...{ host: "vm1", serviceAccount: "api", hasAgent: true, ports: [{ port: 80, targetPort }] },
+    })),
+  );
+  expect(reasons).toEqual([]);
+});
+
+test("without tasks the service stays declared", () => {
+  expect(meshOf([rule()], [])).toEqual({
+    sent: [],
+    endpoints: [],
+    reasons: ["selects no task at present"],
+  });
+});
+
+test("a task gets no identity from its own name or labels, or from another source", () => {
+  const claims = { labels: { principal: "marathon" }, facts: { principal: "spark", name: "api" } };
+  expect(meshOf([rule()], [task(1, claims), task(2, { source: "staging" })]).sent).toEqual([]);
+  const byName = checkResource(rule("api", { mesos: { name: "api" } }));
+  expect(byName.problems[0]?.reason).toContain("principal or frameworkId");
+});
+
+test("a task on a host without the grant, or without an agent, is no endpoint at all", () => {
+  const { endpoints, reasons } = meshOf(
+    [rule()],
+    [task(1, { address: "10.0.0.2" }), task(2, { address: "10.0.0.3" })],
+  );
+  expect(endpoints).toEqual([]);
+  expect(reasons).toEqual([
+    "task f/1 has no identity: host vm2 may not hold default/api: run `meshctl grant add vm2 default/api`",
+    "task f/2 has no identity: no joined host has the address 10.0.0.3",
+  ]);
+});
+
+test("policies see only the labels of a task that the operator lets it choose", () => {
+  const labels = { version: "v2", app: "admin", debug: "yes" };
+  const { sent } = meshOf([rule("api", { copyLabels: ["version", "app"] })], [task(1, { labels })]);
+  expect(sent[0]?.metadata.labels).toEqual({ app: "api", version: "v2", [TASK_LABEL]: "api" });
+});
+
+test("a task cannot lead its callers to the port of another workload", () => {
+  const db = ours("Workload", "db", {
+    ...{ hosts: ["vm1"], serviceAccount: "db", process: { user: "db" } },
+    services: [{ name: "db", ports: [{ port: 5432, targetPort: 31_001 }] }],
+  });
+  const { endpoints, reasons } = meshOf([rule(), db], [task(1)]);
+  expect(endpoints).toEqual([]);
+  expect(reasons).toEqual([
+    "task f/1 has no identity: port 31001 of host vm1 belongs to Workload default/db",
+  ]);
+});
+
+test("tasks that share a container share an identity, and never have two", () => {
+  const other = rule("other", { mesos: { principal: "marathon", name: "other" } });
+  const shared = { cgroups: ["mesos/c1"] };
+  const facts = { principal: "marathon", name: "other" };
+  const { endpoints, reasons } = meshOf(
+    [other, rule()],
+    [task(1), task(2, shared), task(3, { ...shared, facts })],
+  );
+  expect(endpoints).toHaveLength(2);
+  expect(reasons).toEqual([
+    "task f/3 has no identity: its container belongs to TaskWorkload default/api",
+  ]);
+});
+
+test("a host takes 99 workloads; further tasks are named and break nothing", () => {
+  const { sent, reasons } = meshOf(
+    [rule()],
+    Array.from({ length: 100 }, (_, i) => task(i)),
+  );
+  expect(sent).toHaveLength(99);
+  expect(reasons).toEqual(["task f/99 has no identity: host vm1 has 99 workloads already"]);
+});
+
+const DB = rule("db", { mesos: { principal: "marathon", name: "db" } });
+const dbTask = task(500, { facts: { principal: "marathon", name: "db" } });
+const dbOn = (sent: readonly ResourceDocument[]) =>
+  sent.filter(({ metadata }) => metadata.labels?.["app"] === "db").map(readWorkload);
+
+test("a task's ports keep their policies when another executor claims its container", () => {
+  const { sent } = meshOf([rule(), DB], [task(1, { cgroups: dbTask.cgroups }), dbTask]);
+  expect(dbOn(sent)).toMatchObject([
+    { process: { cgroups: [] }, services: [{ ports: [{ targetPort: 31_500 }] }] },
+  ]);
+});
+
+test("the tasks of an older TaskWorkload cannot push those of another off a host", () => {
+  const flood = Array.from({ length: 120 }, (_, i) => task(i));
+  const { sent } = meshOf([rule(), DB], [...flood, dbTask]);
+  expect([sent.length, dbOn(sent).length]).toEqual([99, 1]);
+});
+
+test("an agent accepts a version that replaces most of its tasks at once", () => {
+  const book = new PortBook();
+  for (const first of [0, 50, 200, 210]) {
+    const tasks = Array.from({ length: 90 }, (_, i) => task(first + i));
+    const ports = book.draft();
+    const { snapshot } = compile({
+      ...{ epoch: 1, version: 1, services: [], endpoints: new Map(), ports },
+      mesh: { trustDomain: "t", rootNamespace: "istio-system", outboundPolicy: "allow_any" },
+      host: { name: "vm1", addresses: ["10.0.0.1"] },
+      resources: meshOf([rule()], tasks).sent,
+      slots: new SlotBook(0, 10_000).draft(),
+    });
+    expect(new Set(snapshot.workloads.map((one) => one.outboundPort)).size).toBe(90);
+    book.adopt(ports.change());
+  }
+});
+
+test("agents read a task's further places, and never those of another Workload", () => {
+  const morePlaces = { cgroups: ["nomad/a.t"], containers: ["t-a"], networkNamespace: "a" };
+  const { metadata } = meshOf([rule()], [task(1, { morePlaces })]).sent[0] as ResourceDocument;
+  const marked = { ...metadata, labels: metadata.labels ?? {} };
+  expect(readTaskPlaces(marked)).toEqual(morePlaces);
+  expect(readTaskPlaces({ ...marked, name: "api-v2" })).toBeUndefined();
+  const hostile = {
+    cgroups: ["../x", 1],
+    containers: "t-a",
+    networkNamespace: "../../proc/1/ns/net",
+  };
+  for (const text of [JSON.stringify(hostile), "null", "{"])
+    expect(readTaskPlaces({ ...marked, annotations: { [PLACES_ANNOTATION]: text } })).toEqual({
+      cgroups: [],
+      containers: [],
+    });
+});
+
+test("only a host that runs one of its tasks may report traffic under a TaskWorkload's name", () => {
+  const hosts = [host("vm1", "10.0.0.1", "default/api"), host("vm2", "10.0.0.2", "default/api")];
+  const { state } = withTaskMembers({
+    ...{ epoch: 1, version: 1, hosts, allocations: [], discovered: [], secrets: [] },
+    ...{ tasks: [task(1)], resources: [{ document: rule(), revision: 1 }] },
+  });
+  const facts = new MeshFacts(state, { services: [], endpoints: new Map() }, "mesh.test");
+  const nobody = { workload: UNKNOWN, namespace: UNKNOWN, identity: UNKNOWN };
+  const told = { ...sample("api", "api"), service: UNKNOWN, destination: nobody };
+  expect(hosts.map(({ name }) => refusalOf(told, name, facts))).toEqual([
+    undefined,
+    "not_its_workload",
+  ]);
+});

@@ -1,0 +1,311 @@
+// Tasks that TaskWorkloads select. Agents know only Workloads, so each task becomes a Workload on its host. A platform never grants
+// an identity: an operator's TaskWorkload selects the task, and an operator's grant lets the host hold the account.
+import { createHash } from "node:crypto";
+import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
+import {
+  type DiscoveredTask,
+  type TaskProcesses,
+  taskKey,
+} from "../../agent/api/operator/discovered.ts";
+import {
+  readServiceEntry,
+  readTaskWorkload,
+  readWorkload,
+  titleOf,
+  typeOf,
+} from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { Problem } from "../../agent/base/result.ts";
+import { PLACES_ANNOTATION, TASK_LABEL, taskName } from "../../agent/base/task-mark.ts";
+import {
+  OUTBOUND_PORT_FIRST,
+  OUTBOUND_PORT_LAST,
+} from "../../agent/policy/compile/inputs/allocators.ts";
+import { labelsHold } from "../../agent/policy/match/labels.ts";
+import { fairShares } from "../catalog/fair-shares.ts";
+import { selectsTask } from "../catalog/task-selection.ts";
+import type { HostRecord, MeshState, StoredResource } from "../store/store.ts";
+
+const WORKLOADS_PER_HOST_MAX = OUTBOUND_PORT_LAST - OUTBOUND_PORT_FIRST + 1;
+/** The endpoints of a service must fit into one unit, and all Workloads into one version. */
+const TASKS_PER_RULE_MAX = 1_000;
+const TASKS_MAX = 10_000;
+const WARNINGS_PER_RULE_MAX = 10;
+
+export interface TaskMembers {
+  /** With a Workload for each task that has an identity. */
+  readonly state: MeshState;
+  /** Those Workloads that get no calls, as `NAMESPACE/NAME`. */
+  readonly unready: ReadonlySet<string>;
+  /** Selected tasks that have no identity or lack a port, and why. */
+  readonly warnings: readonly Problem[];
+}
+
+/** Pure. The oldest TaskWorkload that selects a task decides. A task that does not fit its host is left out with a warning. */
+export function withTaskMembers(state: MeshState): TaskMembers {
+  const rules = state.resources
+    .filter(({ document }) => document.kind === "TaskWorkload")
+    .sort((a, b) => (ageOf(a.document) < ageOf(b.document) ? -1 : 1));
+  if (rules.length === 0) return { state, unready: new Set(), warnings: [] };
+  const members = new Members(state);
+  let left = state.tasks ?? [];
+  const selections = rules.map((rule) => {
+    const spec = readTaskWorkload(rule.document);
+    const selected = left.filter((task) => selectsTask(spec, task));
+    left = left.filter((task) => !selectsTask(spec, task));
+    return { rule, selected };
+  });
+  members.divideHosts(selections);
+  for (const { rule, selected } of selections) members.add(rule, selected);
+  const { unready, warnings, workloads } = members;
+  return { state: { ...state, resources: [...state.resources, ...workloads] }, unready, warnings };
+}
+
+const nameOf = ({ metadata }: ResourceDocument): string => `${metadata.namespace}/${metadata.name}`;
+const accountOf = (rule: ResourceDocument): string =>
+  `${rule.metadata.namespace}/${readTaskWorkload(rule).serviceAccount}`;
+const ageOf = (rule: ResourceDocument): string =>
+  `${rule.metadata.creationTimestamp ?? ""} ${nameOf(rule)}`;
+
+/** What a host's Workloads occupy. */
+interface Occupied {
+  count: number;
+  /** How many more tasks of each TaskWorkload fit. */
+  readonly room: Map<ResourceDocument, number>;
+  /** Title of the resource, by the port that its app listens on. */
+  readonly ports: Map<number, string>;
+  /** Title of the resource, by cgroup or container. */
+  readonly processes: Map<string, string>;
+}
+
+class Members {
+  readonly workloads: StoredResource[] = [];
+  readonly unready = new Set<string>();
+  readonly warnings: Problem[] = [];
+  readonly #names = new Set<string>();
+  readonly #hostsAt = new Map<string, HostRecord[]>();
+  readonly #occupied = new Map<string, Occupied>();
+  readonly #entries: readonly ResourceDocument[];
+
+  constructor({ resources, hosts }: MeshState) {
+    for (const host of hosts)
+      for (const address of host.addresses)
+        this.#hostsAt.set(address, [...(this.#hostsAt.get(address) ?? []), host]);
+    const documents = resources.map(({ document }) => document);
+    this.#entries = documents.filter(({ kind }) => kind === "ServiceEntry");
+    for (const document of documents)
+      if (document.kind === "Workload") this.#occupy(document, titleOf(document));
+  }
+
+  /** One TaskWorkload's tasks must not fill a host: the tasks of the others would lose their identities and policies. */
+  divideHosts(all: readonly { rule: StoredResource; selected: readonly DiscoveredTask[] }[]): void {
+    const claims = all.flatMap(({ rule: { document: rule }, selected }) =>
+      selected.flatMap(({ address }) => {
+        const [host] = this.#hostsAt.get(address) ?? [];
+        return host?.serviceAccounts.includes(accountOf(rule)) ? { rule, host: host.name } : [];
+      }),
+    );
+    for (const [host, ofHost] of Map.groupBy(claims, (claim) => claim.host)) {
+      const { count, room } = this.#occupiedOn(host);
+      const byRule = [...Map.groupBy(ofHost, ({ rule }) => rule)];
+      const demands = byRule.map(([, some]) => some.length);
+      const shares = fairShares(demands, WORKLOADS_PER_HOST_MAX - count);
+      for (const [i, [rule]] of byRule.entries()) room.set(rule, shares[i] ?? 0);
+    }
+  }
+
+  add(stored: StoredResource, tasks: readonly DiscoveredTask[]): void {
+    const { document: rule } = stored;
+    const reasons = this.#names.has(nameOf(rule))
+      ? [`has the name of Workload ${nameOf(rule)}, so it has no effect: rename it`]
+      : this.#addWorkloads(stored, tasks);
+    const more = reasons.splice(WARNINGS_PER_RULE_MAX).length;
+    if (more > 0) reasons.push(`has ${more} more warnings`);
+    for (const reason of reasons)
+      this.warnings.push({ document: titleOf(rule), path: "", reason, severity: "warning" });
+  }
+
+  /** Returns the warnings. */
+  #addWorkloads({ document: rule, revision }: StoredResource, tasks: readonly DiscoveredTask[]) {
+    const reasons = tasks.length === 0 ? ["selects no task at present"] : [];
+    const keep = (document: ResourceDocument): void => {
+      this.#occupy(document, titleOf(rule));
+      this.workloads.push({ document, revision });
+    };
+    // This Workload has no hosts. It keeps the services declared while no task runs.
+    keep(workloadOf(rule, { name: rule.metadata.name }, declarationOf(rule)));
+    const room = Math.max(0, Math.min(TASKS_PER_RULE_MAX, TASKS_MAX - this.workloads.length));
+    if (tasks.length > room) reasons.push(`selects ${tasks.length} tasks; only ${room} fit`);
+    for (const task of tasks.slice(0, room)) {
+      const workload = this.#place(rule, task, (why) => reasons.push(`task ${task.id} ${why}`));
+      if (workload === undefined) continue;
+      keep(workload);
+      if (!task.isReady) this.unready.add(nameOf(workload));
+    }
+    return reasons;
+  }
+
+  #place(
+    rule: ResourceDocument,
+    task: DiscoveredTask,
+    tell: (reason: string) => void,
+  ): ResourceDocument | undefined {
+    const { serviceAccount, copyLabels = [] } = readTaskWorkload(rule);
+    const hosts = this.#hostsAt.get(task.address) ?? [];
+    const hash = createHash("sha256").update(taskKey(task)).digest("hex");
+    const name = taskName(rule.metadata.name, hash);
+    const refusal = this.#names.has(`${rule.metadata.namespace}/${name}`)
+      ? `a Workload is called ${name} already`
+      : this.#refuse(rule, task, hosts);
+    const [host] = hosts;
+    if (host === undefined || refusal !== undefined) {
+      tell(`has no identity: ${refusal}`);
+      return undefined;
+    }
+    const { ports, processes, room } = this.#occupiedOn(host.name);
+    // Tasks of one executor share its cgroup. The first one's Workload gives it the identity.
+    // The later one still gets a Workload: an executor that claims its container must not leave its ports without policies.
+    const holders = processesOf(task).flatMap((one) => processes.get(one) ?? []);
+    const rival = holders.find((title) => title !== titleOf(rule));
+    if (rival !== undefined) tell(`has no identity: its container belongs to ${rival}`);
+    const isShared = holders.length > 0;
+    const { container, cgroups, morePlaces }: TaskProcesses = isShared ? { cgroups: [] } : task;
+    const labels = Object.entries(task.labels).filter(([key]) => copyLabels.includes(key));
+    const own = {
+      labels: {
+        ...Object.fromEntries(labels),
+        ...rule.metadata.labels,
+        [TASK_LABEL]: rule.metadata.name,
+      },
+      ...(morePlaces && { annotations: { [PLACES_ANNOTATION]: JSON.stringify(morePlaces) } }),
+    };
+    const workload = workloadOf(
+      rule,
+      { name, ...own },
+      {
+        hosts: [host.name],
+        serviceAccount,
+        process: container === undefined ? { cgroups: [...cgroups] } : { container },
+        services: servicesOf(rule, task, tell),
+      },
+    );
+    // A shared port would let the task's callers reach the other app past that app's policies.
+    const shared = this.#portsOf(workload).find((port) => ports.has(port));
+    if (shared === undefined) {
+      room.set(rule, (room.get(rule) ?? 0) - 1);
+      return workload;
+    }
+    tell(`has no identity: port ${shared} of host ${host.name} belongs to ${ports.get(shared)}`);
+    return undefined;
+  }
+
+  /** `hosts`: those that have the task's address. */
+  #refuse(
+    rule: ResourceDocument,
+    task: DiscoveredTask,
+    [host, other]: readonly HostRecord[],
+  ): string | undefined {
+    const account = accountOf(rule);
+    if (host === undefined) return `no joined host has the address ${task.address}`;
+    if (other !== undefined)
+      return `hosts ${host.name} and ${other.name} both have the address ${task.address}`;
+    if (!host.serviceAccounts.includes(account))
+      return `host ${host.name} may not hold ${account}: run \`meshctl grant add ${host.name} ${account}\``;
+    const hasRoom = (this.#occupiedOn(host.name).room.get(rule) ?? 0) > 0;
+    return hasRoom
+      ? undefined
+      : `host ${host.name} has ${WORKLOADS_PER_HOST_MAX} workloads already`;
+  }
+
+  #occupy(workload: ResourceDocument, title: string): void {
+    const { hosts, process } = readWorkload(workload);
+    this.#names.add(nameOf(workload));
+    const ports = this.#portsOf(workload);
+    for (const host of hosts) {
+      const occupied = this.#occupiedOn(host);
+      occupied.count++;
+      for (const port of ports) occupied.ports.set(port, title);
+      for (const one of processesOf(process)) occupied.processes.set(one, title);
+    }
+  }
+
+  #occupiedOn(host: string): Occupied {
+    const found = this.#occupied.get(host) ?? {
+      count: 0,
+      room: new Map(),
+      ports: new Map(),
+      processes: new Map(),
+    };
+    this.#occupied.set(host, found);
+    return found;
+  }
+
+  /** Where its app listens: for its own services, and for ServiceEntries that select it. */
+  #portsOf(workload: ResourceDocument): number[] {
+    const { namespace, labels = {} } = workload.metadata;
+    const { services = [], ports = {} } = readWorkload(workload);
+    const named = new Map(Object.entries(ports));
+    const ofEntries = this.#entries.flatMap((entry) => {
+      const spec = readServiceEntry(entry);
+      const wanted = spec.workloadSelector?.labels;
+      if (entry.metadata.namespace !== namespace || !wanted || !labelsHold(wanted, labels))
+        return [];
+      return spec.ports.map((one) => named.get(one.name) ?? one.targetPort ?? one.number);
+    });
+    const own = services.flatMap((one) =>
+      one.ports.map(({ port, targetPort }) => targetPort ?? port),
+    );
+    return [...own, ...ofEntries];
+  }
+}
+
+const processesOf = ({
+  cgroups = [],
+  container,
+}: {
+  readonly cgroups?: readonly string[] | undefined;
+  readonly container?: string | undefined;
+}): readonly string[] => (container === undefined ? cgroups : [`container ${container}`]);
+
+function declarationOf(rule: ResourceDocument): WorkloadSpec {
+  const { serviceAccount, services = [] } = readTaskWorkload(rule);
+  return {
+    hosts: [],
+    serviceAccount,
+    process: { cgroups: [] },
+    services: services.map(({ name, ports }) => ({
+      name,
+      ports: ports.map(({ taskPort: _, ...port }) => port),
+    })),
+  };
+}
+
+function servicesOf(
+  rule: ResourceDocument,
+  task: DiscoveredTask,
+  tell: (reason: string) => void,
+): NonNullable<WorkloadSpec["services"]> {
+  return (readTaskWorkload(rule).services ?? []).flatMap((service) => {
+    const ports = service.ports.flatMap(({ taskPort, ...port }) => {
+      const found = task.ports.find(({ name }) => taskPort === undefined || name === taskPort);
+      if (found !== undefined) return { ...port, targetPort: found.port };
+      const known = task.ports.map(({ name }) => name).join(", ") || "none";
+      tell(`has no host port for ${service.name}:${port.port}; its host ports are: ${known}`);
+      return [];
+    });
+    return ports.length === 0 ? [] : { name: service.name, ports };
+  });
+}
+
+const workloadOf = (
+  { metadata: { namespace, labels = {}, creationTimestamp } }: ResourceDocument,
+  own: Pick<ResourceDocument["metadata"], "name" | "labels" | "annotations">,
+  spec: WorkloadSpec,
+): ResourceDocument => ({
+  ...typeOf("Workload"),
+  metadata: {
+    ...{ namespace, labels, ...own },
+    ...(creationTimestamp === undefined ? {} : { creationTimestamp }),
+  },
+  spec,
+});

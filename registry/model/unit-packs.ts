@@ -1,0 +1,52 @@
+// Units in portions for the wire. A portion is compressed once, and all hosts that need it share the result.
+import { deflateRawSync } from "node:zlib";
+import {
+  UNIT_BYTES_MAX,
+  UNITS_PER_MESSAGE_MAX,
+  type Unit,
+} from "../../agent/api/session/session.ts";
+import { digestOf } from "../../agent/pki/version-digest.ts";
+
+/** Keyed by a run's first unit, so an entry ends with that unit. It holds no other unit, and so keeps no replaced one in memory. */
+const packed = new WeakMap<Unit, { readonly digest: string; readonly packs: readonly string[] }>();
+
+export const hashesOf = (units: readonly Unit[]): string[] => units.map(({ hash }) => hash);
+
+/** The units as packs of agent/api/session/deltas.ts, in their order. */
+export function packsOf(units: readonly Unit[]): readonly string[] {
+  const [first] = units;
+  if (first === undefined) return [];
+  const digest = digestOf(hashesOf(units));
+  const known = packed.get(first);
+  if (known?.digest === digest) return known.packs;
+  const packs = unitBatches(units).map((batch) =>
+    deflateRawSync(batch.map(({ body }) => body).join("\n")).toString("base64"),
+  );
+  packed.set(first, { digest, packs });
+  return packs;
+}
+
+/** Bounded in count and bytes, so that no message comes near MESSAGE_BYTES_MAX. */
+export const unitBatches = (units: readonly Unit[]): Unit[][] =>
+  batches(units, ({ body }) => body.length, UNIT_BYTES_MAX);
+
+/** An item beyond `charsMax` is a batch by itself. */
+export function batches<T>(
+  items: readonly T[],
+  charsOf: (item: T) => number,
+  charsMax: number,
+): T[][] {
+  const all: T[][] = [];
+  let chars = 0;
+  for (const item of items) {
+    const last = all.at(-1);
+    chars += charsOf(item);
+    if (last !== undefined && last.length < UNITS_PER_MESSAGE_MAX && chars <= charsMax)
+      last.push(item);
+    else {
+      all.push([item]);
+      chars = charsOf(item);
+    }
+  }
+  return all;
+}

@@ -1,0 +1,434 @@
+// From the mesh's state to what each host is sent: units addressed by the SHA-256 of their canonical JSON, each with the
+// hosts it concerns. Units are kept from one version to the next, so only changed ones are serialized and hashed.
+import { createHash } from "node:crypto";
+import { canonicalJson, readWorkload } from "../../agent/api/resource.ts";
+import type { AuthorizationPolicySpec } from "../../agent/api/security/security.ts";
+import type {
+  CatalogEndpoint,
+  CatalogService,
+  ClosedPart,
+  MeshSettings,
+  ResourceDocument,
+  Unit,
+  UnitBody,
+} from "../../agent/api/session/session.ts";
+import { addTo } from "../../agent/base/add-to.ts";
+import { isSameJson } from "../../agent/base/same-json.ts";
+import type { Vocabulary } from "../../agent/policy/fail-closed/document-reader.ts";
+import type { CatalogView } from "../catalog/catalog.ts";
+import type { HostRecord, MeshState, Position } from "../store/store.ts";
+import { stepUnitOf } from "./adoption-steps.ts";
+import {
+  challengeOf,
+  credentialsByHost,
+  gatewayIdentities,
+  type NeededSecret,
+  secretOf,
+} from "./gateway-secrets.ts";
+import { type ClosedUnit, HostForms } from "./host-capabilities.ts";
+import { HostView, Segment, SharedSegments } from "./host-view.ts";
+import { MeshFacts, NO_FACTS } from "./mesh-index.ts";
+import { HostNetworks, networkGateways } from "./network-gateways.ts";
+
+/** Whom a unit concerns. Least privilege, and less to send; a host that lacks a unit never knows it exists. */
+type Scope =
+  | { readonly is: "all" }
+  | { readonly is: "hosts"; readonly hosts: ReadonlySet<string> }
+  /** Hosts with a workload in the namespace. */
+  | { readonly is: "namespace"; readonly namespace: string };
+
+export interface ScopedUnit {
+  readonly unit: Unit;
+  readonly scope: Scope;
+  readonly resource?: ResourceDocument;
+  /** The host of the service that the unit describes, or whose endpoints it lists. */
+  readonly service?: string;
+  /** It lists endpoints. */
+  readonly isEndpoints?: true;
+  /** It holds the mesh's settings. */
+  readonly isSettings?: true;
+}
+
+/** A version's units by scope, each list in the version's order. */
+interface Scopes {
+  readonly all: readonly ScopedUnit[];
+  readonly byNamespace: ReadonlyMap<string, readonly ScopedUnit[]>;
+  readonly byHost: ReadonlyMap<string, readonly ScopedUnit[]>;
+}
+
+/** What all hosts of one vocabulary have in common. */
+interface Forms {
+  readonly closed: ReadonlyMap<ScopedUnit, ClosedUnit>;
+  readonly segments: Map<string, Segment>;
+  /** By the namespaces that they cover. */
+  readonly shared: Map<string, SharedSegments>;
+}
+
+interface PublicationParts {
+  readonly factsOf: () => MeshFacts;
+  readonly forms: HostForms;
+  readonly secretsOf: () => ReadonlyMap<string, readonly NeededSecret[]>;
+  readonly networks: HostNetworks;
+}
+
+/** Everything of one version, ready to be scoped to a host; `factsOf`: made when somebody asks. */
+export class Publication {
+  readonly position: Position;
+  /** All that joined. */
+  readonly hosts: readonly HostRecord[];
+  readonly networks: HostNetworks;
+  readonly #units: readonly ScopedUnit[];
+  readonly #namespacesOf: ReadonlyMap<string, ReadonlySet<string>>;
+  readonly #factsOf: () => MeshFacts;
+  #facts: MeshFacts | undefined;
+  readonly #forms: HostForms;
+  readonly #secretsOf: () => ReadonlyMap<string, readonly NeededSecret[]>;
+  #secrets: ReadonlyMap<string, readonly NeededSecret[]> | undefined;
+  readonly #byVocabulary = new WeakMap<Vocabulary, Forms>();
+  #scopes: Scopes | undefined;
+  #resources: readonly ResourceDocument[] | undefined;
+  #sharedDocuments: readonly ResourceDocument[] | undefined;
+
+  constructor(
+    position: Position,
+    units: readonly ScopedUnit[],
+    namespacesOf: ReadonlyMap<string, ReadonlySet<string>>,
+    hosts: readonly HostRecord[] = [],
+    {
+      factsOf = () => NO_FACTS,
+      forms = new HostForms(),
+      secretsOf = () => new Map(),
+      networks = new HostNetworks(),
+    }: Partial<PublicationParts> = {},
+  ) {
+    this.networks = networks;
+    this.#secretsOf = secretsOf;
+    this.position = position;
+    this.hosts = hosts;
+    this.#units = units;
+    this.#namespacesOf = namespacesOf;
+    this.#factsOf = factsOf;
+    this.#forms = forms;
+  }
+
+  get facts(): MeshFacts {
+    this.#facts ??= this.#factsOf();
+    return this.#facts;
+  }
+
+  get unitCount(): number {
+    return this.#units.length;
+  }
+
+  /** That the host's agent needs for the Gateways it serves. */
+  secretsFor(host: string): readonly NeededSecret[] {
+    this.#secrets ??= this.#secretsOf();
+    return this.#secrets.get(host) ?? [];
+  }
+
+  get resources(): readonly ResourceDocument[] {
+    this.#resources ??= documentsIn(this.#units);
+    return this.#resources;
+  }
+
+  /** The stored documents that every host is sent. */
+  get sharedDocuments(): readonly ResourceDocument[] {
+    this.#sharedDocuments ??= documentsIn(this.#scoped.all);
+    return this.#sharedDocuments;
+  }
+
+  /** The other stored documents that the host is sent. */
+  scopedDocumentsFor(host: string): ResourceDocument[] {
+    return documentsIn(this.#scopedTo(host));
+  }
+
+  workloadsOn(host: string): ResourceDocument[] {
+    return documentsIn(this.#scoped.byHost.get(host) ?? []);
+  }
+
+  /** Whether any host runs a Workload of the namespace. */
+  runs(namespace: string): boolean {
+    return this.#namespacesOf.values().some((namespaces) => namespaces.has(namespace));
+  }
+
+  /** The units that only one of the two versions has. */
+  differenceTo(other: Publication): ScopedUnit[] {
+    // Most units keep their distance from one end of the list, and need no lookup.
+    const [mine, theirs] = unpaired(...unpaired(this.#units, other.#units));
+    const left = new Map(theirs.map((scoped) => [scoped.unit.hash, scoped]));
+    return [...mine.filter(({ unit }) => !left.delete(unit.hash)), ...left.values()];
+  }
+
+  viewFor(host: string): HostView {
+    const { closed, segments, shared } = this.#formsOf(host);
+    const { all, byNamespace, byHost } = this.#scoped;
+    const segmentOf = (key: string, units: readonly ScopedUnit[] = []): Segment =>
+      new Segment(
+        key,
+        asSent(units, closed).map(({ unit }) => unit),
+      );
+    let path = "";
+    let common = shared.get(path) ?? new SharedSegments(segmentOf("*", all));
+    shared.set(path, common);
+    for (const namespace of this.#guardedNamespaces(host)) {
+      const segment = segments.get(namespace) ?? segmentOf(namespace, byNamespace.get(namespace));
+      segments.set(namespace, segment);
+      path += `/${namespace}`;
+      common = shared.get(path) ?? new SharedSegments(segment, common);
+      shared.set(path, common);
+    }
+    return new HostView(common, segmentOf("/own", byHost.get(host)));
+  }
+
+  /** In the order a manifest lists them. */
+  unitsFor(host: string): Unit[] {
+    return this.viewFor(host).units;
+  }
+
+  /** As the host is sent them. */
+  resourcesFor(host: string): ResourceDocument[] {
+    const units = [...this.#scoped.all, ...this.#scopedTo(host)];
+    return documentsIn(asSent(units, this.#formsOf(host).closed));
+  }
+
+  /** As they are stored: nothing that the host says about itself changes them. */
+  documentsFor(host: string): ResourceDocument[] {
+    return [...this.sharedDocuments, ...this.scopedDocumentsFor(host)];
+  }
+
+  /** Resources that the host cannot enforce as they are, and is sent closed. */
+  closedAt(host: string): ClosedPart[] {
+    const namespaces = this.#namespacesOf.get(host);
+    return [...this.#formsOf(host).closed].flatMap(([{ scope }, { part }]) =>
+      concerns(scope, host, namespaces) ? part : [],
+    );
+  }
+
+  /** The host's namespaces that have units, sorted. */
+  #guardedNamespaces(host: string): string[] {
+    const { byNamespace } = this.#scoped;
+    return [...(this.#namespacesOf.get(host) ?? [])].filter((one) => byNamespace.has(one)).sort();
+  }
+
+  #scopedTo(host: string): ScopedUnit[] {
+    const { byNamespace, byHost } = this.#scoped;
+    const ofNamespaces = this.#guardedNamespaces(host).flatMap((one) => byNamespace.get(one) ?? []);
+    return [...ofNamespaces, ...(byHost.get(host) ?? [])];
+  }
+
+  get #scoped(): Scopes {
+    this.#scopes ??= scopesOf(this.#units);
+    return this.#scopes;
+  }
+
+  /** Closed forms are looked for once for all hosts that know the same; nearly always there is none. */
+  #formsOf(host: string): Forms {
+    const vocabulary = this.#forms.vocabularyOf(host);
+    const known = this.#byVocabulary.get(vocabulary);
+    if (known !== undefined) return known;
+    const closed = new Map<ScopedUnit, ClosedUnit>();
+    for (const scoped of this.#units) {
+      const { unit, resource } = scoped;
+      const form = resource && this.#forms.closedUnit(unit, resource, vocabulary);
+      if (form !== undefined) closed.set(scoped, form);
+    }
+    const forms = { closed, segments: new Map(), shared: new Map() };
+    this.#byVocabulary.set(vocabulary, forms);
+    return forms;
+  }
+}
+
+/** Both lists reversed, without the items that they have at the same index. */
+const unpaired = <T>(a: readonly T[], b: readonly T[]): [T[], T[]] => [
+  a.filter((one, i) => one !== b[i]).reverse(),
+  b.filter((one, i) => one !== a[i]).reverse(),
+];
+
+type SentUnit = Pick<ScopedUnit, "unit" | "resource">;
+
+const documentsIn = (units: readonly SentUnit[]): ResourceDocument[] =>
+  units.map(({ resource }) => resource).filter((one) => one !== undefined);
+
+const asSent = (units: readonly ScopedUnit[], closed: Forms["closed"]): readonly SentUnit[] =>
+  closed.size === 0
+    ? units
+    : units.flatMap((scoped) => {
+        const form = closed.get(scoped);
+        return form === undefined ? scoped : (form.sent ?? []);
+      });
+
+function scopesOf(units: readonly ScopedUnit[]): Scopes {
+  const all: ScopedUnit[] = [];
+  const [byNamespace, byHost] = [new Map<string, ScopedUnit[]>(), new Map<string, ScopedUnit[]>()];
+  for (const scoped of units) {
+    const { scope } = scoped;
+    if (scope.is === "all") all.push(scoped);
+    else if (scope.is === "namespace") addTo(byNamespace, scope.namespace, scoped);
+    else for (const host of scope.hosts) addTo(byHost, host, scoped);
+  }
+  return { all, byNamespace, byHost };
+}
+
+function concerns(
+  scope: Scope,
+  host: string,
+  namespaces: ReadonlySet<string> | undefined,
+): boolean {
+  switch (scope.is) {
+    case "all":
+      return true;
+    case "hosts":
+      return scope.hosts.has(host);
+    case "namespace":
+      return namespaces?.has(scope.namespace) ?? false;
+  }
+}
+
+const ALL: Scope = { is: "all" };
+
+function unitOf(body: UnitBody): Unit {
+  const text = canonicalJson(body);
+  return { hash: sha256Hex(text), body: text };
+}
+
+/** A service as the last publication had it. */
+interface ServiceUnits {
+  readonly service: CatalogService;
+  readonly endpoints: readonly CatalogEndpoint[];
+  readonly ofService: ScopedUnit;
+  readonly ofEndpoints: ScopedUnit;
+}
+
+/** Its caches are keyed by content, so a publication that is never committed cannot change a later one. */
+export class UnitBook {
+  /** Documents are immutable, and the stores return the same object until a document changes. */
+  readonly #ofDocuments = new WeakMap<ResourceDocument, ScopedUnit>();
+  #ofServices = new Map<string, ServiceUnits>();
+  readonly #forms: HostForms;
+
+  constructor(forms: HostForms) {
+    this.#forms = forms;
+  }
+
+  /** Pure but for the hashes it keeps. */
+  publish(state: MeshState, catalog: CatalogView, mesh: MeshSettings): Publication {
+    const gateways = gatewayIdentities(state, mesh.trustDomain);
+    const between = networkGateways(state);
+    const settings = {
+      ...mesh,
+      ...(gateways.length === 0 ? {} : { gateways }),
+      ...(between.length === 0 ? {} : { networkGateways: between }),
+    };
+    const ofMesh = unitOf({ is: "mesh", mesh: settings });
+    const units: ScopedUnit[] = [{ unit: ofMesh, scope: ALL, isSettings: true }];
+    for (const { document } of state.resources) units.push(this.#ofDocument(document, mesh));
+    for (const service of catalog.services) {
+      const made = this.#ofService(service, catalog.endpoints.get(service.host) ?? []);
+      units.push(made.ofService, made.ofEndpoints);
+    }
+    if (this.#ofServices.size > catalog.services.length)
+      this.#ofServices = new Map(
+        [...this.#ofServices].filter(([host]) => catalog.endpoints.has(host)),
+      );
+    const step = stepUnitOf(state.hosts);
+    if (step !== undefined) units.push({ unit: unitOf({ is: "step", step }), scope: ALL });
+    const { epoch, version } = state;
+    const facts = () => new MeshFacts(state, catalog, mesh.trustDomain);
+    const position = { epoch, version };
+    const namespaces = namespacesOf(state);
+    const secrets = () => secretsByHost(state);
+    return new Publication(position, units, namespaces, state.hosts, {
+      factsOf: facts,
+      forms: this.#forms,
+      secretsOf: secrets,
+      networks: new HostNetworks(state, between),
+    });
+  }
+
+  #ofDocument(resource: ResourceDocument, { rootNamespace }: MeshSettings): ScopedUnit {
+    const known = this.#ofDocuments.get(resource);
+    if (known !== undefined) return known;
+    const unit = unitOf({ is: "resource", resource });
+    const scoped = { unit, scope: scopeOf(resource, rootNamespace), resource };
+    this.#ofDocuments.set(resource, scoped);
+    return scoped;
+  }
+
+  #ofService(service: CatalogService, endpoints: readonly CatalogEndpoint[]): ServiceUnits {
+    const { host } = service;
+    const known = this.#ofServices.get(host);
+    const isSame = known !== undefined && isSameJson(known.service, service);
+    const hasSame = known !== undefined && isSameJson(known.endpoints, endpoints);
+    if (isSame && hasSame) return known;
+    const scoped = (body: UnitBody) => ({ unit: unitOf(body), scope: ALL, service: host });
+    const made = {
+      service,
+      endpoints,
+      ofService: isSame ? known.ofService : scoped({ is: "service", service }),
+      ofEndpoints: hasSame
+        ? known.ofEndpoints
+        : { ...scoped({ is: "endpoints", service: host, endpoints }), isEndpoints: true as const },
+    };
+    this.#ofServices.set(host, made);
+    return made;
+  }
+}
+
+const challengesOf = (credential: string): string => challengeOf(credential, "");
+
+function secretsByHost(state: MeshState): ReadonlyMap<string, readonly NeededSecret[]> {
+  if (state.secrets.length === 0) return new Map();
+  const given = [...credentialsByHost(state)].map(([host, needed]) => {
+    const wanted = new Map([...needed].map(([name, part]) => [secretOf(name), part]));
+    const challenges = [...needed.keys()].map(challengesOf);
+    const secrets = state.secrets.flatMap((secret) => {
+      const isChallenge = challenges.some((one) => secret.name.startsWith(one));
+      const part = isChallenge ? "all" : wanted.get(secret.name);
+      return part === undefined ? [] : { secret, part };
+    });
+    return [host, secrets] as const;
+  });
+  return new Map(given);
+}
+
+/** Routes and services concern every caller; who may call a workload concerns the hosts it can run on. */
+export function scopeOf(document: ResourceDocument, rootNamespace: string): Scope {
+  const { namespace } = document.metadata;
+  switch (document.kind) {
+    case "Workload":
+      return { is: "hosts", hosts: new Set(readWorkload(document).hosts) };
+    case "TaskWorkload":
+    case "WorkloadGroup": // its members have it as a Workload
+      return { is: "hosts", hosts: new Set() };
+    case "Sidecar":
+    case "ProxyConfig":
+    case "Telemetry":
+    case "PeerAuthentication":
+    case "RateLimit":
+    case "ConcurrencyLimit":
+      return namespace === rootNamespace ? { is: "all" } : { is: "namespace", namespace };
+    case "AuthorizationPolicy": {
+      const { targetRefs = [] } = document.spec as AuthorizationPolicySpec;
+      // Hosts of any namespace may serve a Gateway.
+      const isForGateway = targetRefs.some(({ kind }) => kind === "Gateway");
+      const isForAll = namespace === rootNamespace || isForGateway;
+      return isForAll ? { is: "all" } : { is: "namespace", namespace };
+    }
+    default:
+      return { is: "all" };
+  }
+}
+
+function namespacesOf(state: MeshState): Map<string, Set<string>> {
+  const found = new Map<string, Set<string>>();
+  for (const { document } of state.resources) {
+    if (document.kind !== "Workload") continue;
+    for (const host of readWorkload(document).hosts) {
+      const namespaces = found.get(host) ?? new Set();
+      found.set(host, namespaces.add(document.metadata.namespace));
+    }
+  }
+  return found;
+}
+
+export const sha256Hex = (text: string): string => createHash("sha256").update(text).digest("hex");

@@ -1,0 +1,229 @@
+// Asks the other config servers of this mesh for their share of what a reader wants (record 94). Each answers for its own agents only.
+// Answers are shared among readers for a few seconds. With one server nothing is sent, and no timer runs.
+import * as z from "zod";
+import type { ServerList } from "../../agent/api/session/server-list.ts";
+import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
+import { err, ok, type Result } from "../../agent/base/result.ts";
+
+/** A dead or frozen server delays a reader by this much. */
+export const SHARE_DEADLINE_MS = 1_000;
+/** How long the asked server waits for its agents, so that one frozen agent does not hide the others. */
+export const AGENTS_WITHIN_MS = SHARE_DEADLINE_MS / 2;
+export const SHARE_FRESH_MS = 4_000;
+/** Different questions within SHARE_FRESH_MS. It bounds the memory of answers, and what readers can make another server do. */
+export const QUESTIONS_MAX = 32;
+/** Of one answer's list. The client takes 4 MiB. */
+const SHARE_BYTES_MAX = 3_500_000;
+/** A server is asked at least once a minute, so it may have run for this long after its last answer. */
+const UNASKED_MS = 60_000;
+const REMEMBERED_MAX = 64;
+
+export interface Question<T> {
+  /** Below /servers/. */
+  readonly topic: string;
+  readonly body: object;
+  readonly schema: z.ZodType<T>;
+  /** The answer covers the time from here on, so a server that has ended since then counts as missing. Wall clock. */
+  readonly sinceMs?: number;
+  /** Only for the rounds of the series, for which no reader waits. QUESTIONS_MAX does not hold them back: a gap would stay for a day. */
+  readonly deadlineMs?: number;
+}
+
+export interface Shares<T> {
+  /** One for each server that answered, however many URLs it has. */
+  readonly shares: readonly { readonly url: string; readonly share: T }[];
+  /** A sentence for each server whose share is missing. */
+  readonly missing: readonly string[];
+}
+
+export interface OtherServersDeps {
+  /** Random for each run. An answer names it, so no share counts twice. */
+  readonly ownId: string;
+  readonly clock: Clock;
+  readonly timers: Timers;
+  /** The URLs of each other server. Some may lead to this one. */
+  servers(): ServerList["servers"];
+  ownUrls(): readonly string[];
+  /** By mutual TLS between servers. */
+  post(url: URL, body: object, signal: AbortSignal): Promise<Result<unknown, Failure>>;
+}
+
+/** `status`: the server answered with this refusal. */
+interface Failure {
+  readonly is: string;
+  readonly status?: number;
+}
+
+interface Answer<T> {
+  readonly url: string;
+  readonly server: string;
+  readonly share: T;
+}
+
+const envelope = z.strictObject({
+  server: z.string().regex(/^[0-9a-f]{16}$/),
+  share: z.unknown().optional(),
+});
+const ITSELF = "its URL leads to this server";
+
+export class OtherServers {
+  readonly #deps: OtherServersDeps;
+  readonly #asked = new Map<string, Promise<Shares<unknown>>>();
+  /** By id, in the order of their last answers. */
+  readonly #heard = new Map<string, { readonly url: string; readonly atMs: number }>();
+  /** The URL that answered last, by the server's list of URLs. */
+  readonly #working = new WeakMap<readonly string[], string>();
+  readonly #expiries = new Set<Timer>();
+  #isStopped = false;
+
+  constructor(deps: OtherServersDeps) {
+    this.#deps = deps;
+  }
+
+  get isAlone(): boolean {
+    return this.#deps.servers().length === 0;
+  }
+
+  /** Asks all other servers, or those with one of the URLs `only`. Never rejects. */
+  ask<T>(question: Question<T>, only?: readonly string[]): Promise<Shares<T>> {
+    const isAsked = (url: string): boolean => only?.includes(url) ?? true;
+    return this.#shared(
+      question,
+      this.#deps.servers().filter((urls) => urls.some(isAsked)),
+    );
+  }
+
+  /** Asks the server whose URLs sort first. Undefined: that is this server, or it gave no answer. */
+  async askFirst<T>(question: Question<T>): Promise<T | undefined> {
+    const [first] = this.#deps.servers().toSorted();
+    if (first === undefined || this.#deps.ownUrls().join() < first.join()) return undefined;
+    return (await this.#shared(question, [first])).shares[0]?.share;
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+    for (const timer of this.#expiries) timer.cancel();
+  }
+
+  #shared<T>(question: Question<T>, servers: ServerList["servers"]): Promise<Shares<T>> {
+    if (servers.length === 0)
+      return Promise.resolve({ shares: [], missing: this.#ended(question, [], []) });
+    const key = JSON.stringify([question.topic, question.body, servers]);
+    const known = this.#asked.get(key);
+    if (known !== undefined) return known as Promise<Shares<T>>;
+    if (this.#asked.size >= QUESTIONS_MAX && question.deadlineMs === undefined) {
+      const missing = servers.map((urls) => lacking(urls[0], "readers ask too much at once"));
+      return Promise.resolve({ shares: [], missing });
+    }
+    const asked = this.#gather(question, servers);
+    this.#asked.set(key, asked);
+    void asked.then(() => this.#expire(key));
+    return asked;
+  }
+
+  #expire(key: string): void {
+    if (this.#isStopped) return;
+    const timer = this.#deps.timers.after(SHARE_FRESH_MS, () => {
+      this.#asked.delete(key);
+      this.#expiries.delete(timer);
+    });
+    this.#expiries.add(timer);
+  }
+
+  async #gather<T>(question: Question<T>, servers: ServerList["servers"]): Promise<Shares<T>> {
+    const results = await Promise.all(servers.map((urls) => this.#askOne(question, urls)));
+    const answers = new Map(
+      results.flatMap((one) => (one.ok ? [[one.value.server, one.value]] : [])),
+    );
+    for (const { server, url } of answers.values()) {
+      this.#heard.delete(server);
+      this.#heard.set(server, { url, atMs: this.#deps.clock.wallMs() });
+    }
+    for (const id of [...this.#heard.keys()].slice(0, -REMEMBERED_MAX)) this.#heard.delete(id);
+    const own = this.#deps.ownUrls();
+    const failed = servers.flatMap((urls, i) => {
+      const result = results[i];
+      if (result?.ok !== false) return [];
+      const isOwn = result.error === ITSELF && urls.every((url) => own.includes(url));
+      return isOwn ? [] : [{ urls, reason: result.error }];
+    });
+    const silent = failed.flatMap(({ urls }) => urls);
+    return {
+      shares: [...answers.values()],
+      missing: [
+        ...failed.map(({ urls, reason }) => lacking(urls[0], reason)),
+        ...this.#ended(question, [...answers.keys()], silent),
+      ],
+    };
+  }
+
+  /** A server's memory ends with it, and so does its entry in the list of servers. */
+  #ended({ sinceMs }: Question<unknown>, ids: readonly string[], silent: readonly string[]) {
+    if (sinceMs === undefined) return [];
+    const urls = [...this.#heard]
+      .filter(([id, { atMs }]) => !ids.includes(id) && atMs + UNASKED_MS > sinceMs)
+      .map(([, { url }]) => url)
+      .filter((url) => !silent.includes(url));
+    return [...new Set(urls)].map((url) => lacking(url, "it stopped or restarted in this period"));
+  }
+
+  /** Tries all URLs of the server at once, until one is known to work. */
+  #askOne<T>(question: Question<T>, urls: readonly string[]): Promise<Result<Answer<T>, string>> {
+    const { deadlineMs = SHARE_DEADLINE_MS } = question;
+    const working = this.#working.get(urls);
+    const tried = working === undefined ? urls : [working];
+    const abort = new AbortController();
+    return new Promise((resolve) => {
+      let [left, isOver] = [tried.length, false];
+      const end = (result: Result<Answer<T>, string>): void => {
+        if (isOver) return;
+        isOver = true;
+        timer.cancel();
+        if (left > 0) abort.abort();
+        if (result.ok) this.#working.set(urls, result.value.url);
+        else this.#working.delete(urls);
+        resolve(result);
+      };
+      const timer = this.#deps.timers.after(deadlineMs, () =>
+        end(err("it did not answer in time")),
+      );
+      for (const url of tried)
+        void this.#post(question, url, abort.signal).then((result) => {
+          if (--left === 0 || result.ok) end(result);
+        });
+    });
+  }
+
+  /** The error is a text of ours, never the other server's. */
+  async #post<T>(
+    { topic, body, schema }: Question<T>,
+    url: string,
+    signal: AbortSignal,
+  ): Promise<Result<Answer<T>, string>> {
+    const { post, ownId } = this.#deps;
+    const target = new URL(`/servers/${topic}?from=${ownId}`, url);
+    const answer = await post(target, body, signal).catch(() => undefined);
+    if (answer?.ok !== true) {
+      if (answer?.error.status === undefined) return err("it cannot be reached, or is busy");
+      return err(answer.error.status === 404 ? "it runs an older version" : "it refused to answer");
+    }
+    const outer = envelope.safeParse(answer.value);
+    if (outer.data?.server === ownId) return err(ITSELF);
+    const share = schema.safeParse(outer.data?.share);
+    if (!outer.success || !share.success) return err("its answer is malformed");
+    return ok({ url, server: outer.data.server, share: share.data });
+  }
+}
+
+export const lacking = (url: string | undefined, reason: string): string =>
+  `Data of the config server ${url} is missing: ${reason}.`;
+
+/** The first items that fit into one answer. */
+export function fitting<T>(items: readonly T[]): T[] {
+  let bytes = 0;
+  const end = items.findIndex((item) => {
+    bytes += Buffer.byteLength(JSON.stringify(item)) + 1;
+    return bytes > SHARE_BYTES_MAX;
+  });
+  return items.slice(0, end < 0 ? items.length : end);
+}

@@ -1,0 +1,262 @@
+// What a change costs on the wire, and when a host counts as current.
+import { afterEach, beforeEach, expect, test } from "bun:test";
+import type { ResourceDocument } from "../../../agent/api/session/session.ts";
+import { fullTierTest } from "../../../test/support/base/full-tier.ts";
+import {
+  documentOf,
+  fillerOf,
+  PushedAgent,
+  PushedMesh,
+} from "../../../test/support/server/pushed-mesh.ts";
+import { granted, readyWith } from "../../changes/host-changes.ts";
+import { SqliteStore } from "../../store/sqlite.ts";
+import { keyOf } from "../../store/store.ts";
+
+const HOSTS = ["a", "b", "c", "old"];
+let world: PushedMesh;
+let agents: PushedAgent[];
+
+const route = (seconds: number) =>
+  documentOf("networking.istio.io/v1/VirtualService", "shop/web", {
+    hosts: ["web"],
+    http: [{ route: [{ destination: { host: "web" } }], timeout: `${seconds}s` }],
+  });
+const workload = (ref: string, hosts: readonly string[], uid: number, more: object = {}) =>
+  documentOf("ironmesh.dev/v1/Workload", ref, {
+    hosts,
+    serviceAccount: "app",
+    process: { uid },
+    ...more,
+  });
+const WEB = workload("shop/web", HOSTS, 1000, {
+  services: [{ name: "web", ports: [{ port: 80, protocol: "HTTP" }] }],
+  probe: { tcpSocket: { port: 80 } },
+});
+const DENY = documentOf("security.istio.io/v1/AuthorizationPolicy", "bank/none", {});
+
+async function apply(...documents: readonly unknown[]): Promise<void> {
+  expect(await world.apply(documents)).toMatchObject({ ok: true });
+  await world.settle();
+}
+const heard = () => agents.map((agent) => agent.take().join(""));
+const told = () => HOSTS.filter((_, i) => agents[i]?.take().length);
+const acked = () => world.hub.statuses().map((status) => status.acked?.version);
+const allCurrent = () => HOSTS.map(() => world.hub.latest?.position.version);
+
+beforeEach(async () => {
+  world = new PushedMesh(new SqliteStore({ path: ":memory:", epoch: 1 }));
+  await world.mesh.open();
+  await apply(fillerOf(300));
+  for (const [i, host] of HOSTS.entries())
+    await world.join(host, ["shop/app", "bank/app"], `10.0.0.${i + 1}`);
+  await apply(WEB, route(1));
+  agents = HOSTS.map((host) => new PushedAgent(host, { isFlat: host === "old" }));
+  for (const agent of agents) agent.connect(world.hub);
+  await world.settle();
+});
+
+afterEach(() => expect(agents.flatMap(({ faults }) => faults)).toEqual([]));
+
+test("a first version is compressed, and a small change is a small delta under one signature", async () => {
+  const [first = "", , , firstFlat = ""] = heard();
+  expect(first.length).toBeLessThan(firstFlat.length / 8);
+  world.signatures = 0;
+  await apply(route(2));
+  const [delta = "", , , flat = ""] = heard();
+  expect(delta.length).toBeLessThan(1_000);
+  expect(flat.length).toBeGreaterThan(600 * 64);
+  expect(world.signatures).toBe(2); // one for all deltas, one for the flat manifest
+  expect(acked()).toEqual(allCurrent());
+});
+
+test("hosts that a change does not concern get nothing and are current; a host that enters a namespace gets its policies", async () => {
+  heard();
+  await apply(DENY);
+  await world.join("new", [], "10.0.0.9");
+  await world.settle();
+  expect([told(), acked()]).toEqual([[], allCurrent()]);
+  const before = agents[0]?.running.units.length ?? 0;
+  await apply(workload("bank/job", ["a"], 1001));
+  expect([told(), acked()]).toEqual([["a"], allCurrent()]);
+  expect(agents[0]?.running.units).toHaveLength(before + 2);
+  await apply(workload("bank/job", ["b"], 1001));
+  expect(told()).toEqual(["a", "b"]);
+  expect(agents[0]?.running.units).toHaveLength(before);
+});
+
+test("a host gets a version when its own grants change", async () => {
+  heard();
+  await world.mesh.changeHosts(
+    "ann",
+    granted("b", (held) => [...held, "shop/other"]),
+  );
+  await world.settle();
+  expect(told()).toEqual(["b"]);
+});
+
+test("a host that refused is not current through a change that does not concern it", async () => {
+  const [a] = agents as [PushedAgent];
+  const good = world.hub.latest?.position.version;
+  a.isRefusing = true;
+  await apply(route(2));
+  await apply(DENY);
+  const [newest] = allCurrent();
+  expect(world.hub.statuses()[0]).toMatchObject({
+    acked: { version: good },
+    nack: { version: newest },
+  });
+  a.isRefusing = false;
+  await apply(route(1));
+  expect([acked(), world.hub.statuses()[0]?.nack]).toEqual([allCurrent(), undefined]);
+});
+
+test("after a restart, current agents get nothing, and one that is behind gets only the chunks that differ", async () => {
+  const [first = ""] = heard();
+  agents[0]?.disconnect();
+  await apply(route(2));
+  heard();
+  world = new PushedMesh(world.store);
+  await world.mesh.open();
+  for (const agent of agents) agent.connect(world.hub);
+  await world.settle();
+  const [behind = "", ...others] = heard();
+  expect([others, acked()]).toEqual([["", "", ""], allCurrent()]);
+  expect(behind.length).toBeLessThan(first.length / 2);
+});
+
+test("reports of several hosts share one version, and an unknown host fails alone", async () => {
+  const before = world.hub.latest?.position.version ?? 0;
+  const report = (host: string) => world.mesh.report(host, readyWith(host, ["shop/web"]));
+  const outcomes = await Promise.all([...HOSTS, "stranger"].map(report));
+  expect(outcomes.map(({ ok }) => ok)).toEqual([true, true, true, true, false]);
+  expect(world.hub.latest?.position.version).toBe(before + 1);
+  expect(world.hub.latest?.facts.endpointsOf("web.shop.mesh")).toHaveLength(HOSTS.length);
+  expect((await world.store.audit(1))[0]).toMatchObject({
+    who: "host/*",
+    what: "shop/web is ready on host old",
+  });
+});
+
+test("two Workloads with the same processes are refused on the last of many hosts", async () => {
+  const many = Array.from({ length: 40 }, (_, i) => `far-${i}`);
+  await apply(...many.map((host, i) => workload(`shop/own-${i}`, [host], 2000 + i)));
+  const refused = await world.apply([workload("shop/wide", many, 2039)]);
+  expect(JSON.stringify(refused)).toContain("too, on host far-39");
+});
+
+test("a rule is refused when a later change makes it apply, and it is wrong", async () => {
+  const tls = [{ match: [{ sniHosts: ["web"] }], route: [{ destination: { host: "vault" } }] }];
+  await apply(
+    documentOf("networking.istio.io/v1/VirtualService", "shop/x", { hosts: ["vault"], tls }),
+  );
+  const services = [{ name: "vault", ports: [{ port: 443, protocol: "TLS" }] }];
+  const refused = await world.apply([workload("shop/vault", ["a"], 1002, { services })]);
+  expect(JSON.stringify(refused)).toContain("within none of this resource's hosts");
+});
+
+test("a rule is told that another has its host, also where that host is no service", async () => {
+  const http = [{ route: [{ destination: { host: "web" } }] }];
+  const rule = (ref: string, more: object) =>
+    documentOf("networking.istio.io/v1/VirtualService", ref, {
+      hosts: ["none.example.org"],
+      ...more,
+    });
+  await apply(rule("shop/first", { http }));
+  const applied = await world.apply([
+    rule("shop/second", { http: [{ directResponse: { status: 404 } }] }),
+  ]);
+  expect(JSON.stringify(applied)).toContain("VirtualService shop/first");
+});
+
+test("a second policy for the whole mesh gets its warning while no host runs a Workload", async () => {
+  const policy = (name: string) =>
+    documentOf("security.istio.io/v1/PeerAuthentication", `istio-system/${name}`, {});
+  expect(await world.mesh.remove(keyOf(WEB as ResourceDocument), "ann")).toMatchObject({
+    ok: true,
+  });
+  await apply(policy("first"));
+  const applied = await world.apply([policy("second")]);
+  expect(JSON.stringify(applied)).toContain("PeerAuthentication istio-system/first holds here");
+});
+
+test("a Telemetry of the root namespace warns if it selects only workloads of other namespaces", async () => {
+  const job = workload("shop/job", ["a"], 1001) as ResourceDocument;
+  const labels = { app: "job" };
+  const applied = await world.apply([
+    { ...job, metadata: { ...job.metadata, labels } },
+    documentOf("telemetry.istio.io/v1/Telemetry", "istio-system/job", {
+      selector: { matchLabels: labels },
+    }),
+  ]);
+  expect(JSON.stringify(applied)).toContain("matches no Workload of namespace istio-system");
+});
+
+test("a new service warns of a delegate's route to it, but not of a route that the delegate hides", async () => {
+  const rule = (ref: string, spec: object) =>
+    documentOf("networking.istio.io/v1/VirtualService", ref, spec);
+  const to = (subset: string) => [
+    { route: [{ destination: { host: "vault.bank.mesh", subset } }] },
+  ];
+  const services = [{ name: "vault", ports: [{ port: 80, protocol: "HTTP" }] }];
+  const addVault = async () =>
+    JSON.stringify(await world.apply([workload("bank/vault", ["a"], 1002, { services })], true));
+  await apply(
+    rule("shop/web", { hosts: ["web"], http: [{ delegate: { name: "child" } }] }),
+    rule("shop/child", { http: to("delegated") }),
+  );
+  expect(await addVault()).toContain("is delegated, which no DestinationRule");
+  await apply(
+    rule("shop/child", { http: [{ directResponse: { status: 404 } }] }),
+    rule("shop/younger", { hosts: ["web"], http: to("hidden") }),
+  );
+  const applied = await addVault();
+  expect(applied).toContain('"ok":true');
+  expect(applied).not.toContain("is hidden");
+});
+
+fullTierTest()(
+  "a writer cannot take more than half of the shared counters in small steps",
+  async () => {
+    const many = <T>(length: number, one: (i: number) => T): T[] =>
+      Array.from({ length }, (_, i) => one(i));
+    const accepted: boolean[] = [];
+    // Each step needs 5 counters for each of 250 endpoints and 64 subsets: 80,000 of the writers' 524,288.
+    for (let step = 0; step < 7; step++) {
+      const host = `db-${step}.example.com`;
+      const made = (kind: string, spec: object) =>
+        documentOf(`networking.istio.io/v1/${kind}`, `shop/db-${step}`, spec);
+      const documents = [
+        made("ServiceEntry", {
+          ...{ hosts: [host], resolution: "STATIC" },
+          ports: [{ number: 80, name: "http", protocol: "HTTP" }],
+          endpoints: many(250, (i) => ({ address: `10.1.${step}.${i + 1}` })),
+        }),
+        made("DestinationRule", {
+          host,
+          subsets: many(64, (i) => ({
+            name: `s${i}`,
+            trafficPolicy: { outlierDetection: { consecutive5xxErrors: i + 1 } },
+          })),
+        }),
+        made("VirtualService", {
+          hosts: [host],
+          http: many(64, (i) => ({
+            match: [{ uri: { exact: `/${i}` } }],
+            route: [{ destination: { host, subset: `s${i}` } }],
+          })),
+        }),
+      ];
+      const applied = await world.mesh.apply({
+        documents,
+        who: "bob",
+        isDryRun: false,
+        isByWriter: true,
+      });
+      if (!applied.ok)
+        expect(JSON.stringify(applied)).toContain("half of an agent's shared counters");
+      accepted.push(applied.ok);
+    }
+    expect(accepted).toEqual([true, true, true, true, true, true, false]);
+  },
+  120_000,
+);

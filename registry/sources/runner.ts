@@ -1,0 +1,216 @@
+// Runs one source: restarts it when it fails, gathers its changes and stores them. The stored part changes only while the source has a
+// complete view, so an outage changes nothing for traffic.
+//
+//   starting -> following <-> away
+import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
+import type { SourceStatus } from "../../agent/api/operator/operator-api.ts";
+import { readTaskWorkload } from "../../agent/api/resource.ts";
+import { Backoff } from "../../agent/base/backoff.ts";
+import type { Timer } from "../../agent/base/clock.ts";
+import type { Problem, Result } from "../../agent/base/result.ts";
+import { selectsTask } from "../catalog/task-selection.ts";
+import type { DiscoveredChange, MeshState } from "../store/store.ts";
+import { changeOfPart, type PartChange, storedPart } from "./part-change.ts";
+import { type Part, pause, type Source, type SourceDeps } from "./source.ts";
+
+/** Between two writes of one source: each write makes a version for all agents. */
+export const WRITE_GAP_MS = 250;
+/** Without news, the part is compared this often: another server may have overwritten it, or a name may have become free. */
+export const COMPARE_EVERY_MS = 30_000;
+/** Tasks that no TaskWorkload selects are written at most this often. Batch frameworks start thousands. */
+export const UNSELECTED_GAP_MS = 10_000;
+/** After a failed or deferred write. */
+const AGAIN_MS = 1_000;
+/** How long an empty first answer is not believed. */
+export const DISTRUST_EMPTY_MS = 600_000;
+const RETRY = { baseMs: 250, maxMs: 10_000 };
+const NOTES_MAX = 20;
+const TEXT_MAX = 400;
+
+export interface KeeperDeps extends SourceDeps {
+  state(): Promise<MeshState>;
+  /** `compute` may run several times; undefined: nothing is written. Rejects when the store is away. */
+  discover(
+    source: string,
+    compute: (state: MeshState) => DiscoveredChange | undefined,
+  ): Promise<Result<unknown, { readonly code: string; readonly problems: readonly Problem[] }>>;
+}
+
+type Health = Pick<SourceStatus, "state" | "problem" | "next"> & { readonly sinceMs: number };
+
+export class SourceKeeper {
+  readonly source: Source;
+  readonly #deps: KeeperDeps;
+  readonly #stop = new AbortController();
+  readonly #backoff: Backoff;
+  #health: Health;
+  #notes: readonly string[] = [];
+  /** Undefined: the source has no complete view. */
+  #read: ((stored: Part) => Part) | undefined;
+  /** Until then an empty report is ignored; undefined: the source has shown since its start that it can see. */
+  #distrustUntilMs: number | undefined;
+  #hasNews = false;
+  #isWriting = false;
+  #timer: Timer | undefined;
+  #triedMs = Number.NEGATIVE_INFINITY;
+  #wroteMs = Number.NEGATIVE_INFINITY;
+  #running: Promise<unknown> = Promise.resolve();
+  #writing: Promise<unknown> = Promise.resolve();
+
+  constructor(source: Source, deps: KeeperDeps) {
+    this.source = source;
+    this.#deps = deps;
+    this.#backoff = new Backoff(RETRY, deps.random);
+    this.#health = { state: "starting", sinceMs: deps.clock.wallMs() };
+  }
+
+  start(): void {
+    this.#running = this.#run();
+  }
+
+  async stop(): Promise<void> {
+    this.#stop.abort();
+    this.#timer?.cancel();
+    await Promise.all([this.#running, this.#writing]);
+  }
+
+  get status(): Health & Pick<SourceStatus, "notes"> {
+    return { ...this.#health, notes: this.#notes };
+  }
+
+  async #run(): Promise<void> {
+    const { timers, state, clock } = this.#deps;
+    while (!this.#stop.signal.aborted) {
+      const attempt = new AbortController();
+      const abort = (): void => attempt.abort();
+      this.#stop.signal.addEventListener("abort", abort);
+      const startedMs = clock.nowMs();
+      const sink = {
+        changed: (read: (stored: Part) => Part) => {
+          if (!attempt.signal.aborted) this.#changed(read);
+        },
+        away: (cause: unknown) => this.#away(cause),
+        stored: async () => storedPart(this.source.name, await state()),
+      };
+      await this.source.follow(sink, attempt.signal).catch(sink.away);
+      abort();
+      this.#stop.signal.removeEventListener("abort", abort);
+      // A platform that fails right after each full listing is not asked for one four times a second.
+      if (clock.nowMs() - startedMs > RETRY.maxMs) this.#backoff.reset();
+      await pause(timers, this.#backoff.nextMs(), this.#stop.signal);
+    }
+  }
+
+  #changed(read: (stored: Part) => Part): void {
+    const nowMs = this.#deps.clock.nowMs();
+    if (this.#read === undefined && this.source.hidesSilently === true)
+      this.#distrustUntilMs = nowMs + DISTRUST_EMPTY_MS;
+    this.#read = read;
+    if (this.#hasNews) return;
+    this.#hasNews = true;
+    if (!this.#isWriting) this.#writeAfter(Math.max(0, this.#triedMs + WRITE_GAP_MS - nowMs));
+  }
+
+  #away(cause: unknown): void {
+    if (this.#stop.signal.aborted) return;
+    this.#read = undefined;
+    this.#hasNews = false;
+    this.#timer?.cancel();
+    this.#fail(cause);
+  }
+
+  #writeAfter(afterMs: number): void {
+    this.#timer?.cancel();
+    if (this.#stop.signal.aborted || this.#read === undefined) return;
+    this.#timer = this.#deps.timers.after(afterMs, () => {
+      this.#writing = this.#write();
+    });
+  }
+
+  async #write(): Promise<void> {
+    this.#hasNews = false;
+    this.#isWriting = true;
+    let afterMs = COMPARE_EVERY_MS;
+    try {
+      const done = await this.#deps.discover(this.source.name, (state) => {
+        const planned = this.#plan(state);
+        if (planned === undefined || !this.#canWait(planned, state)) return planned?.change;
+        afterMs = AGAIN_MS;
+        return undefined;
+      });
+      if (!done.ok) {
+        const { code, problems } = done.error;
+        throw new Error(`the mesh refuses its changes: ${problems[0]?.reason ?? code}`);
+      }
+      if (this.#read !== undefined) this.#follow();
+    } catch (cause) {
+      afterMs = AGAIN_MS;
+      this.#fail(cause);
+    }
+    this.#isWriting = false;
+    this.#triedMs = this.#deps.clock.nowMs();
+    this.#writeAfter(this.#hasNews ? WRITE_GAP_MS : afterMs);
+  }
+
+  #plan(state: MeshState): PartChange | undefined {
+    const { clock } = this.#deps;
+    const stored = storedPart(this.source.name, state);
+    const part = this.#read?.(stored);
+    if (part === undefined) return undefined;
+    if (!isEmpty(part)) this.#distrustUntilMs = undefined;
+    else if (
+      !isEmpty(stored) &&
+      clock.nowMs() < (this.#distrustUntilMs ?? Number.NEGATIVE_INFINITY)
+    ) {
+      this.#notes = [
+        "the platform shows nothing; the last known state stays for 10 minutes: check the rights of the source's credentials",
+      ];
+      return undefined;
+    }
+    const planned = changeOfPart(this.source.name, part, state, clock.wallMs());
+    const notes = [...new Set(planned.notes)].map((note) => note.slice(0, TEXT_MAX));
+    const more = notes.splice(NOTES_MAX).length;
+    this.#notes = more === 0 ? notes : [...notes, `${more} more notes are not shown`];
+    return planned;
+  }
+
+  /** True if the change has no effect on traffic, and the last write was a moment ago. */
+  #canWait({ change, changedTasks }: PartChange, { resources }: MeshState): boolean {
+    const hasServices = change.putDiscovered.length + change.removeDiscovered.length > 0;
+    if (!hasServices && changedTasks.length === 0) return false;
+    const nowMs = this.#deps.clock.nowMs();
+    const isSelected = resources.some(
+      ({ document }) =>
+        document.kind === "TaskWorkload" &&
+        changedTasks.some((task) => selectsTask(readTaskWorkload(document), task)),
+    );
+    if (!hasServices && !isSelected && nowMs - this.#wroteMs < UNSELECTED_GAP_MS) return true;
+    this.#wroteMs = nowMs;
+    return false;
+  }
+
+  #follow(): void {
+    if (this.#health.state === "following") return;
+    this.#health = { state: "following", sinceMs: this.#deps.clock.wallMs() };
+    this.#deps.log.info("following a source", { source: this.source.name });
+  }
+
+  #fail(cause: unknown): void {
+    const { clock, log } = this.#deps;
+    const problem = (cause instanceof Error ? cause.message : String(cause)).slice(0, TEXT_MAX);
+    const next = cause instanceof Error && "next" in cause ? { next: String(cause.next) } : {};
+    const { state, sinceMs, problem: before } = this.#health;
+    // Consul's discovery logs its own failures.
+    if (problem !== before && this.source.name !== REGISTRY_SOURCE)
+      log.warn("cannot read a source; keeping its last known services and tasks", {
+        ...{ source: this.source.name, cause: problem, ...next },
+      });
+    this.#health = {
+      ...{ state: "away", sinceMs: state === "away" ? sinceMs : clock.wallMs() },
+      ...{ problem, ...next },
+    };
+  }
+}
+
+const isEmpty = ({ services, tasks }: Part): boolean =>
+  tasks.length === 0 && services.every(({ endpoints }) => endpoints.length === 0);

@@ -1,0 +1,218 @@
+// The server's half of `meshctl adopt`, with hosts that only report. test/e2e/hosts/adopt-apply.test.ts has real agents.
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import type { GrantsResponse, ListResponse } from "../../agent/api/operator/operator-api.ts";
+import type { ProposalView } from "../../agent/api/operator/proposal.ts";
+import type {
+  StepReportAnswer,
+  StepsResponse,
+  StepView,
+} from "../../agent/api/session/adoption.ts";
+import { fullTierTest } from "../../test/support/base/full-tier.ts";
+import { eventually } from "../../test/support/hosts/hosts.ts";
+import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
+
+let mesh: ReportingMesh;
+beforeAll(async () => {
+  mesh = await ReportingMesh.start();
+  for (const [at, host] of ["db", "web", "other"].entries())
+    await mesh.join(host, `10.0.0.${at + 1}`);
+});
+afterAll(() => mesh.close());
+
+const workload = (name: string, uid: number) => ({
+  ...{ apiVersion: "ironmesh.dev/v1", kind: "Workload", metadata: { name } },
+  spec: { hosts: ["db"], serviceAccount: name, process: { uid } },
+});
+let uid = 2_000;
+const start = (name: string, withinMs = 60_000, more: object = {}) =>
+  mesh.ask<StepView>("POST", "/v1/adoption/steps", {
+    ...{ host: "db", workload: { namespace: "default", name, serviceAccount: name } },
+    ...{ services: [], ports: [], hasUdp: false, isNewCaller: true, routes: [], remove: [] },
+    ...{ withinMs, watchMs: 1_000, ignoresTraffic: false },
+    probes: [{ host: "web", port: 80 }],
+    put: [workload(name, uid++)],
+    ...more,
+  });
+const report = async (host: string, id: string, event: string, notes: string[] = []) =>
+  (await mesh.askAs<StepReportAnswer>(host, "POST", "/v1/adoption/reports", { id, event, notes }))
+    .body;
+const latest = async (): Promise<StepView | undefined> =>
+  (await mesh.ask<StepsResponse>("GET", "/v1/adoption/steps")).body.steps[0];
+
+async function watching(name: string): Promise<string> {
+  const { id } = (await start(name)).body;
+  await report("web", id, "ready");
+  await report("db", id, "armed");
+  expect(await report("db", id, "applied")).toMatchObject({ phase: "watching" });
+  return id;
+}
+
+/** Whether the Workload is stored, and whether its account is granted. */
+async function left(name: string): Promise<readonly boolean[]> {
+  const { resources } = (await mesh.ask<ListResponse>("GET", `/v1/resources?name=${name}`)).body;
+  const { hosts } = (await mesh.ask<GrantsResponse>("GET", "/v1/grants")).body;
+  return [
+    resources.length > 0,
+    hosts.some((one) => one.serviceAccounts.includes(`default/${name}`)),
+  ];
+}
+
+test("a step is stored only when its own host reports it kept; other hosts cannot keep or veto it", async () => {
+  const id = await watching("first");
+  await report("web", id, "kept");
+  await report("other", id, "failed", ["mine"]);
+  expect([(await latest())?.phase, ...(await left("first"))]).toEqual(["watching", false, true]);
+  expect((await start("second")).body.error.message).toContain(
+    "is adopting the identity first on db",
+  );
+  expect(await report("db", id, "passed")).toMatchObject({ mayProceed: false });
+  await report("web", id, "passed", ["\u001b[2Jfine"]);
+  expect(await report("db", id, "passed")).toMatchObject({ mayProceed: true });
+  await report("db", id, "kept");
+  expect(await latest()).toMatchObject({ phase: "kept", notes: ["?[2Jfine"] });
+  expect(await left("first")).toEqual([true, true]);
+});
+
+test("a step does not overwrite an operator's edit", async () => {
+  const id = await watching("edited");
+  await mesh.apply([workload("edited", 3_000)]);
+  expect(await report("db", id, "kept")).toMatchObject({ phase: "undone" });
+  const { body } = await mesh.ask<ListResponse>("GET", "/v1/resources?name=edited");
+  expect(body.resources).toMatchObject([{ spec: { process: { uid: 3_000 } } }]);
+});
+
+test("a new policy undoes the pending step, so that agents store the policy", async () => {
+  await watching("paused");
+  await mesh.apply([
+    {
+      ...{ apiVersion: "security.istio.io/v1", kind: "AuthorizationPolicy" },
+      ...{ metadata: { name: "lockdown" }, spec: { action: "DENY", rules: [{}] } },
+    },
+  ]);
+  expect(await latest()).toMatchObject({
+    phase: "undone",
+    notes: [expect.stringContaining("changed AuthorizationPolicy default/lockdown")],
+  });
+  expect(await left("paused")).toEqual([false, false]);
+});
+
+const undo = (id: string) => mesh.ask("POST", `/v1/adoption/steps/${id}`, { action: "undo" });
+
+test("unrelated changes and a jump of the server's clock leave the step pending", async () => {
+  const id = await watching("steady");
+  const policy = (namespace: string, spec: object) => ({
+    ...{ apiVersion: "security.istio.io/v1", kind: "AuthorizationPolicy" },
+    ...{ metadata: { name: "unrelated", namespace }, spec },
+  });
+  await mesh.apply([
+    ...[policy("shop", {}), policy("default", { selector: { matchLabels: { app: "else" } } })],
+    workload("unrelated", 3_001),
+  ]);
+  mesh.jump(120_000);
+  await report("web", id, "passed");
+  const { leftMs = 0 } = await report("other", id, "running");
+  mesh.jump(-120_000);
+  expect([(await latest())?.phase, leftMs > 0, leftMs < 55_000]).toEqual(["watching", true, true]);
+  await report("db", id, "kept");
+  expect(await left("steady")).toEqual([true, true]);
+});
+
+test("a change that fits the mesh only with the step is refused, so it cannot block the undo", async () => {
+  const serving = (name: string, protocol: string) => {
+    const { spec, ...rest } = workload(name, uid++);
+    const services = [{ name: "contested", ports: [{ port: 82, protocol }] }];
+    return { ...rest, spec: { ...spec, services } };
+  };
+  await mesh.apply([serving("replaced", "HTTP")]);
+  const { id } = (await start("successor", 60_000, { remove: ["replaced"] })).body;
+  await report("db", id, "armed");
+  const applied = await mesh.ask("POST", "/v1/apply", { documents: [serving("rival", "TCP")] });
+  await undo(id);
+  expect((await latest())?.phase).toBe("undone");
+  expect(JSON.stringify(applied.body.error)).toContain("only with the pending step");
+});
+
+test("a host cannot aim other hosts' probes at an address that is not its own", async () => {
+  const ports = [{ port: 80, service: "aimed", kind: "http" }];
+  const { id } = (await start("aimed", 60_000, { ports })).body;
+  const places = [{ port: 80, address: "10.0.0.3" }];
+  await mesh.askAs("db", "POST", "/v1/adoption/reports", { id, event: "ready", notes: [], places });
+  expect((await latest())?.notes).toEqual([expect.stringContaining("port 80 is not verified")]);
+  expect(await report("web", id, "ready")).toMatchObject({ phase: "undone" }); // it has no part any more
+  await undo(id);
+});
+
+test("a step cannot be confirmed before it is applied", async () => {
+  const { id } = (await start("early")).body;
+  const decide = (action: string) => mesh.ask("POST", `/v1/adoption/steps/${id}`, { action });
+  expect((await decide("confirm")).body.error.message).toContain("too early");
+  await decide("undo");
+  expect((await latest())?.phase).toBe("undone");
+});
+
+fullTierTest()(
+  "a step is undone although the server's clock is set back",
+  async () => {
+    const { id } = (await start("stepped", 10_000)).body;
+    await report("db", id, "armed");
+    mesh.jump(-200_000);
+    await eventually("the undo", async () => (await latest())?.phase === "undone", 15_000);
+    mesh.jump(200_000);
+  },
+  120_000,
+);
+
+test("a host's observation is filed under its own name, without other hosts' addresses", async () => {
+  const base = { from: "2026-12-24T13:00:00.000Z", until: "2026-12-24T14:00:00.000Z" };
+  const call = { protocol: "tcp", port: 5432, count: 1 };
+  await mesh.askAs("db", "PUT", "/v1/observation", {
+    ...{ ...base, host: "db", addresses: ["10.0.0.1"], opened: [] },
+    listeners: [{ protocol: "tcp", port: 5432, addresses: ["::"], uid: 9, program: "postgres" }],
+    received: [{ ...call, from: "10.0.0.2" }],
+  });
+  await mesh.askAs("other", "PUT", "/v1/observation", {
+    ...{ ...base, host: "web", addresses: ["10.0.0.2"], listeners: [], received: [] },
+    opened: [{ ...call, uid: 7, user: "thief", to: "10.0.0.1" }],
+  });
+  const { observed, yaml } = (await mesh.ask<ProposalView>("GET", "/v1/adoption/proposal")).body;
+  expect(observed.map(({ host }) => host)).toEqual(["db", "other"]);
+  expect(yaml).toContain('ipBlocks: ["10.0.0.2"]');
+  expect(yaml).not.toContain("thief");
+});
+
+test("a proposal flags an account that the mesh uses, and avoids the name of a discovered service", async () => {
+  await mesh.registry.close();
+  await mesh.changeStore(1, () => [], "test", [
+    { name: "billing", protocol: "TCP", endpoints: [] },
+  ]);
+  await mesh.restart();
+  await mesh.askAs("other", "PUT", "/v1/observation", {
+    ...{ from: "2026-12-24T13:00:00.000Z", until: "2026-12-24T14:00:00.000Z" },
+    ...{ host: "other", addresses: ["10.0.0.3"], opened: [] },
+    listeners: [
+      { protocol: "tcp", port: 81, addresses: ["::"], uid: 7, user: "first", program: "billing" },
+    ],
+    received: [{ protocol: "tcp", port: 81, count: 1, from: "10.0.0.2" }],
+  });
+  const { yaml } = (await mesh.ask<ProposalView>("GET", "/v1/adoption/proposal")).body;
+  expect(yaml).toContain(
+    "WARNING: other would get the account default/first, which is used by host db",
+  );
+  expect(yaml).toContain("- name: billing-first");
+  const { spec, ...rest } = workload("taker", 3_002);
+  const services = [{ name: "billing", ports: [{ port: 81 }] }];
+  const refused = await start("taker", 60_000, { put: [{ ...rest, spec: { ...spec, services } }] });
+  expect(refused.body.error.message).toContain("would take all calls of the service billing");
+});
+
+test("a restarted server undoes an overdue step, and a late report or confirmation does not revive it", async () => {
+  const id = await watching("late");
+  await mesh.registry.close();
+  mesh.pass(60_000);
+  await mesh.restart();
+  await eventually("the undo", async () => (await latest())?.phase === "undone");
+  expect(await report("db", id, "kept")).toMatchObject({ phase: "undone" });
+  const confirmed = await mesh.ask("POST", `/v1/adoption/steps/${id}`, { action: "confirm" });
+  expect(confirmed.body.error.message).toContain("already undone");
+  expect(await left("late")).toEqual([false, false]);
+});

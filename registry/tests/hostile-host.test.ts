@@ -1,0 +1,105 @@
+// What a joined host says over its session ends that session at most: a config server in a process of its own goes on.
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import { type ChildProcess, spawn } from "node:child_process";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
+import { parseJoinToken } from "../../agent/api/session/join-token.ts";
+import type { JoinResponse } from "../../agent/api/session/session.ts";
+import { createCsr } from "../../agent/pki/x509.ts";
+import {
+  ask,
+  type Credentials,
+  type ServerAddress,
+  TestAgent,
+} from "../../test/support/server/config-server-client.ts";
+
+const stateDir = mkdtempSync(join(tmpdir(), "ironmesh-hostile-"));
+let child: ChildProcess;
+/** What it wrote to its log and its standard error. */
+let said = "";
+let server: ServerAddress;
+let host: Credentials;
+
+beforeAll(async () => {
+  const script = join(import.meta.dir, "../../test/support/server/config-server-child.ts");
+  child = spawn(process.execPath, [script, stateDir], { stdio: ["ignore", "pipe", "pipe"] });
+  child.stderr?.on("data", (chunk: Buffer) => {
+    said += chunk.toString();
+  });
+  const url = await new Promise<string>((resolve, reject) => {
+    child.stdout?.on("data", (chunk: Buffer) => {
+      const [, found] = /config server {3}(\S+)/.exec(chunk.toString()) ?? [];
+      if (found !== undefined) resolve(found);
+    });
+    child.on("exit", (code) => reject(new Error(`ended with ${code} before it served`)));
+  });
+  const [root = ""] = readFileSync(join(stateDir, "ca/root.pem"), "utf8").split(
+    "-----BEGIN PRIVATE",
+  );
+  server = { url, trustBundle: [root] };
+  host = await joined("vm-1");
+});
+afterAll(() => {
+  child.kill("SIGKILL");
+  rmSync(stateDir, { recursive: true });
+});
+
+async function joined(name: string): Promise<Credentials> {
+  const operator = readFileSync(join(stateDir, "operator-token"), "utf8").trim();
+  const asked = { host: name, serviceAccounts: [], ttlSeconds: 600 };
+  const made = await ask<{ token: string }>(server, "POST", "/v1/tokens", asked, { operator });
+  const token = parseJoinToken(made.body.token);
+  if (!token.ok) throw new Error(token.error);
+  const { csrPem: csr, keyPem: key } = await createCsr(hostIdentity("mesh.local", name));
+  const { secret } = token.value;
+  const answer = await ask<JoinResponse>(server, "POST", "/v1/join", { secret, host: name, csr });
+  return { cert: answer.body.certificates.join(""), key };
+}
+
+const nested = (depth: number): string => "[".repeat(depth) + "]".repeat(depth);
+/** Of the form that an answer has, down to the value of an edit, which may be any JSON. */
+const answerWith = (value: string): string =>
+  JSON.stringify({
+    type: "decision",
+    turn: 1,
+    answer: {
+      host: "vm-1",
+      reason: "",
+      record: {
+        ...{ id: "", cause: "connection", by: "", firstAtMs: 0, lastAtMs: 0, times: 1 },
+        ...{ epoch: 1, version: 1, from: { address: "" }, to: { address: "", port: 1 } },
+      },
+      explanation: {
+        ...{ verdict: "denied", reason: "", steps: [], notes: [] },
+        asked: { from: {}, to: { workload: "", port: 1 } },
+        admit: [{ kind: "RateLimit", name: "", edit: "add", path: "", value: "VALUE" }],
+      },
+    },
+  }).replace('"VALUE"', value);
+
+/** As long as a message may be: what is unknown in it is quoted in the reason to close. */
+const unknownFields = (name: string): string =>
+  JSON.stringify({
+    type: "ack",
+    ...Object.fromEntries(Array.from({ length: 50_000 }, (_, i) => [`${name}${i}`, 1])),
+  });
+
+test.each([
+  ["fields that nobody knows", unknownFields("a".repeat(20))],
+  ["fields of other alphabets", unknownFields("\u{1f600}".repeat(4))],
+  ["deeply nested JSON", nested(900_000)],
+  ["an answer about a decision with a deeply nested value", answerWith(nested(100_000))],
+])("%s: the session ends at once, and nothing else", async (_what, text) => {
+  const agent = new TestAgent(server, host);
+  await agent.opened();
+  agent.socket.send(text);
+  agent.socket.send("nonsense");
+  expect(await agent.next()).toBeUndefined();
+  expect(agent.closed?.code).toBe(4400);
+  expect(said.length).toBeLessThan(1_000);
+  said = "";
+  expect((await ask(server, "GET", "/v1/self", undefined, { host })).status).toBe(200);
+  expect(child.exitCode).toBeNull();
+});

@@ -1,0 +1,360 @@
+// Config servers over one real Consul: one logical server to agents and operators, whatever happens to Consul.
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import type { RolloutsResponse, RolloutView } from "../../agent/api/ironmesh/rollout-status.ts";
+import type { AuditPage } from "../../agent/api/operator/audit.ts";
+import type { FinishResponse, StartResponse } from "../../agent/api/operator/oidc.ts";
+import type {
+  ApplyResponse,
+  AuditResponse,
+  ListResponse,
+  OperatorResponse,
+} from "../../agent/api/operator/operator-api.ts";
+import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
+import { EDGES_FORMAT, type GraphView, UNKNOWN } from "../../agent/api/session/edges.ts";
+import { parseJoinToken } from "../../agent/api/session/join-token.ts";
+import type {
+  CertificateResponse,
+  JoinResponse,
+  Manifest,
+} from "../../agent/api/session/session.ts";
+import { SeededRandom } from "../../agent/base/clock.ts";
+import { SILENT_LOG } from "../../agent/base/log.ts";
+import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
+import { createCsr } from "../../agent/pki/x509.ts";
+import { GROUP_SIZE, latencyPlace } from "../../agent/policy/canary-analysis.ts";
+import { eventually } from "../../test/support/hosts/hosts.ts";
+import { browse, CLIENT, startLoginIssuer } from "../../test/support/security/login-issuer.ts";
+import {
+  ask,
+  type Credentials,
+  TestAgent,
+} from "../../test/support/server/config-server-client.ts";
+import { TestConsul } from "../../test/support/server/consul.ts";
+import { sample } from "../../test/support/server/reporting-mesh.ts";
+import { publishToConsul } from "../catalog/consul.ts";
+import { ConsulClient } from "../consul/client.ts";
+import { type Registry, startRegistry } from "../registry.ts";
+import { PREFIX_DEFAULT } from "../store/consul-state.ts";
+
+const TRUST_DOMAIN = "mesh.test";
+const root = mkdtempSync(join(tmpdir(), "ironmesh-on-consul-"));
+let consul: TestConsul;
+let first: Registry;
+let second: Registry;
+let operatorToken: string;
+
+const start = (stateDir: string) =>
+  startRegistry(
+    {
+      stateDir,
+      listen: { address: "127.0.0.1", port: 0 },
+      advertise: ["127.0.0.1"],
+      trustDomain: TRUST_DOMAIN,
+      consul: { url: consul.url },
+    },
+    { clock: systemClock(), timers: systemTimers(), log: SILENT_LOG },
+  );
+
+beforeAll(async () => {
+  consul = await TestConsul.start();
+  first = await start(join(root, "one"));
+  // What an operator does for a second server: the same authority, and nothing else.
+  mkdirSync(join(root, "two"), { mode: 0o700 });
+  cpSync(join(root, "one/ca"), join(root, "two/ca"), { recursive: true });
+  second = await start(join(root, "two"));
+  operatorToken = readFileSync(first.operatorTokenFile, "utf8").trim();
+}, 60_000);
+afterAll(async () => {
+  await first.close();
+  await second.close();
+  await consul.stop();
+  rmSync(root, { recursive: true });
+});
+
+const operate = <T>(server: Registry, method: string, path: string, body?: unknown) =>
+  ask<T>(server, method, path, body, { operator: operatorToken });
+
+async function joined(madeBy: Registry, joins: Registry, host: string): Promise<Credentials> {
+  const made = await operate<{ token: string }>(madeBy, "POST", "/v1/tokens", {
+    host,
+    serviceAccounts: ["default/reviews"],
+    address: "10.0.0.7",
+  });
+  const token = parseJoinToken(made.body.token);
+  if (!token.ok) throw new Error(token.error);
+  const { csrPem, keyPem } = await createCsr(hostIdentity(TRUST_DOMAIN, host));
+  const { secret } = token.value;
+  const request = { secret, host, csr: csrPem };
+  const answer = await ask<JoinResponse>(joins, "POST", "/v1/join", request);
+  expect(answer.status).toBe(200);
+  return { cert: answer.body.certificates.join(""), key: keyPem };
+}
+
+const workload = (name: string) => ({
+  apiVersion: "ironmesh.dev/v1",
+  kind: "Workload",
+  metadata: { name, namespace: "default", labels: { app: name } },
+  spec: {
+    hosts: ["vm-1"],
+    serviceAccount: "reviews",
+    process: { user: name },
+    // A service concerns every host.
+    services: [{ name, ports: [{ port: 80, protocol: "HTTP" }] }],
+  },
+});
+
+/** Answers every version until one is at least this. */
+async function upTo(agent: TestAgent, version: number): Promise<Manifest> {
+  for (;;) {
+    const { manifest } = await agent.manifest();
+    agent.say({ type: "ack", epoch: manifest.epoch, version: manifest.version });
+    if (manifest.version >= version) return manifest;
+  }
+}
+
+async function connected(server: Registry, host: string, as: Credentials): Promise<TestAgent> {
+  // Perhaps it joined at the other server, and this one has not heard of it.
+  const agent = await eventually(`a session of ${host}`, async () => {
+    const one = new TestAgent(server, as);
+    return one.opened().then(
+      () => one,
+      () => undefined,
+    );
+  });
+  agent.hello(host);
+  await upTo(agent, 0);
+  return agent;
+}
+
+test("a host joins at one server with another's token, and both push the same version of what either was told", async () => {
+  const credentials = await joined(first, second, "vm-1");
+  const other = await joined(second, first, "vm-2");
+  const agents = [
+    await connected(first, "vm-1", credentials),
+    await connected(second, "vm-2", other),
+  ];
+  const applied = await operate<ApplyResponse>(first, "POST", "/v1/apply", {
+    documents: [workload("reviews")],
+  });
+  expect(applied.status).toBe(200);
+  const manifests = await Promise.all(agents.map((a) => upTo(a, applied.body.version)));
+  expect(manifests.map((m) => [m.epoch, m.version])).toEqual([
+    [applied.body.epoch, applied.body.version],
+    [applied.body.epoch, applied.body.version],
+  ]);
+  const listed = await operate<ListResponse>(second, "GET", "/v1/resources");
+  expect(listed.body.resources.map((r) => r.metadata.name)).toEqual(["reviews"]);
+  for (const agent of agents) agent.socket.close();
+});
+
+test("a server shows the traffic of the other's agent, and a host's certificate gets no share", async () => {
+  const credentials = await joined(first, first, "vm-teller");
+  const agent = await connected(first, "vm-teller", credentials);
+  const identity = hostIdentity(TRUST_DOMAIN, "vm-teller");
+  const source = { workload: UNKNOWN, namespace: UNKNOWN, identity };
+  const edges = [sample(UNKNOWN, UNKNOWN, { source, service: UNKNOWN })];
+  agent.say({ type: "edges", format: EDGES_FORMAT, overMs: 60_000, edges, omitted: 0 });
+  const graph = await eventually(
+    "the edge at the other server",
+    async () => {
+      const { body } = await operate<GraphView>(second, "GET", "/v1/graph");
+      return body.edges.length > 0 ? body : undefined;
+    },
+    30_000,
+  );
+  expect([graph.edges[0]?.source, graph.notes.missing]).toEqual(["host/vm-teller", undefined]);
+  const paths = first.routes.flatMap((route) => /^POST (\/servers\/.*)/.exec(route)?.[1] ?? []);
+  expect(paths).toContain("/servers/traffic");
+  for (const path of paths)
+    for (const as of [{ host: credentials }, { operator: operatorToken }])
+      expect((await ask(first, "POST", path, {}, as)).status).toBe(403);
+  agent.socket.close();
+});
+
+test("a login by OpenID Connect begins at one server and ends at another, and both know the session and its end", async () => {
+  const issuer = await startLoginIssuer([first.url], { ann: { groups: ["staff"] } });
+  try {
+    await operate(first, "PUT", "/v1/oidc", issuer.settings);
+    await operate(first, "PUT", "/v1/oidc/bindings", { subject: "group:staff", roles: ["read"] });
+    await eventually(
+      "the provider",
+      async () => (await operate(second, "GET", "/v1/oidc")).status === 200,
+    );
+    const started = await ask<StartResponse>(first, "POST", "/v1/oidc/start", { isPasted: true });
+    const finish = { handle: started.body.handle, answer: await browse(started.body.url, "ann") };
+    const { body } = await ask<FinishResponse>(second, "POST", "/v1/oidc/finish", finish);
+    if (body.is !== "done") throw new Error(JSON.stringify(body));
+    const isAnswered = async (status: number) =>
+      (await ask(first, "GET", "/v1/status", undefined, { operator: body.token })).status ===
+      status;
+    await eventually("the session", () => isAnswered(200));
+    const stored = (await (await fetch(`${consul.url}/v1/kv/?recurse`)).json()) as {
+      Value: string | null;
+    }[];
+    const text = stored.map(({ Value }) => atob(Value ?? "")).join();
+    expect([CLIENT.secret, body.token].filter((secret) => text.includes(secret))).toEqual([]);
+    await operate(second, "DELETE", `/v1/oidc/sessions/${body.operator}`);
+    await eventually("its end", () => isAnswered(401));
+    const exported = (await operate<AuditPage>(first, "GET", "/v1/audit/export")).body;
+    expect(exported).toEqual((await operate<AuditPage>(second, "GET", "/v1/audit/export")).body);
+    expect(exported.missing).toEqual([]);
+    expect(exported.records.at(-2)).toMatchObject({ who: body.operator });
+  } finally {
+    await issuer.stop();
+  }
+}, 60_000);
+
+test("an operator who is revoked at one server is one at no other", async () => {
+  const made = await operate<OperatorResponse>(first, "POST", "/v1/operators", { name: "ann" });
+  const ann = { operator: made.body.token };
+  const login = async () => (await ask(second, "POST", "/v1/login", {}, ann)).status;
+  await eventually("the other server knows ann", async () => (await login()) === 200);
+  expect((await operate(first, "DELETE", "/v1/operators/ann")).status).toBe(200);
+  await eventually("the other server refuses ann", async () => (await login()) === 401);
+  // A second server has no token file of its own: that is no removal.
+  await second.close();
+  second = await start(join(root, "two"));
+  expect((await operate(second, "POST", "/v1/login", {})).status).toBe(200);
+});
+
+test("both servers see a rollout's requests of all agents, and one of them takes the step", async () => {
+  const agents = [
+    await connected(first, "vm-1", await joined(first, first, "vm-1")),
+    await connected(second, "vm-2", await joined(first, second, "vm-2")),
+  ];
+  const spec = { from: { host: "old.example" }, to: { host: "new.example" }, steps: [10, 50] };
+  const rollout = {
+    ...{ apiVersion: "ironmesh.dev/v1", kind: "Rollout", metadata: { name: "shop" } },
+    spec: { ...spec, stepDuration: "1s" },
+  };
+  await operate(first, "POST", "/v1/apply?force=1", { documents: [rollout] });
+  const seenAt = async (server: Registry): Promise<RolloutView | undefined> =>
+    (await operate<RolloutsResponse>(server, "GET", "/v1/rollouts")).body.rollouts[0];
+  const { sinceMs = 0 } = (await seenAt(first)) ?? {};
+  await eventually("the other server knows it", async () => (await seenAt(second)) !== undefined);
+  const counts = Array.from({ length: GROUP_SIZE }, (_, i) => (i === latencyPlace(20) ? 60 : 0));
+  const figures = { name: "default/shop", sinceMs, isStopped: false, before: counts, now: counts };
+  for (const agent of agents) agent.say({ type: "rollouts", rollouts: [figures] });
+  for (const server of [first, second])
+    await eventually("the sum of both", async () => {
+      const seen = await seenAt(server);
+      return seen?.now.requests === 120 || seen?.weight === 50;
+    });
+  for (const server of [first, second])
+    await eventually("the step", async () => (await seenAt(server))?.weight === 50, 25_000);
+  const { body } = await operate<AuditResponse>(second, "GET", "/v1/audit");
+  expect(body.records.filter(({ who }) => who === "rollout")).toHaveLength(1);
+  for (const agent of agents) agent.socket.close();
+}, 60_000);
+
+test("with Consul stopped changes are refused naming it, certificates are renewed, and its return brings a change to all agents", async () => {
+  const credentials = await joined(first, second, "vm-3");
+  const [here, there] = [
+    await connected(first, "vm-3", credentials),
+    await connected(second, "vm-1", await joined(first, first, "vm-1")),
+  ];
+  await consul.kill();
+  const refused = await operate(first, "POST", "/v1/apply", { documents: [workload("late")] });
+  expect([refused.status, refused.body.error.code]).toEqual([503, "store_unavailable"]);
+  expect(refused.body.error.message).toContain(`Consul at ${consul.url}`);
+  expect(refused.body.error.message).toContain("nothing was stored");
+  expect(refused.body.error.next).toContain("traffic goes on");
+  const { csrPem } = await createCsr(hostIdentity(TRUST_DOMAIN, "vm-3"));
+  const renewed = await ask<CertificateResponse>(
+    first,
+    "POST",
+    "/v1/certificates",
+    { csrs: [csrPem] },
+    { host: credentials },
+  );
+  expect(renewed.status).toBe(200);
+  expect((await operate<ListResponse>(second, "GET", "/v1/resources")).status).toBe(200);
+  await consul.resume();
+  const applied = await operate<ApplyResponse>(second, "POST", "/v1/apply", {
+    documents: [workload("late")],
+  });
+  expect(applied.status).toBe(200);
+  const { version } = applied.body;
+  const manifests = await Promise.all([upTo(here, version), upTo(there, version)]);
+  expect(manifests.map((m) => m.version)).toEqual([version, version]);
+  for (const agent of [here, there]) agent.socket.close();
+}, 60_000);
+
+test("a server learns which hosts others have sessions with, and leaves out its own", async () => {
+  const agent = await connected(second, "vm-5", await joined(first, second, "vm-5"));
+  const client = new ConsulClient({ url: consul.url });
+  const [clock, timers] = [systemClock(), systemTimers()];
+  const link = publishToConsul(PREFIX_DEFAULT, {
+    ...{ consul: client, clock, timers, random: new SeededRandom(1), log: SILENT_LOG },
+    services: () => [],
+    endpointsOf: () => [],
+    version: () => "1",
+    connectedHosts: () => ["vm-own"],
+    known: () => Promise.resolve([]),
+  });
+  let seen = await link.seenByOthers();
+  for (const deadlineMs = performance.now() + 10_000; !seen.has("vm-5"); ) {
+    if (performance.now() > deadlineMs) throw new Error(`only ${[...seen].join()} is seen`);
+    await new Promise((resolve) => setTimeout(resolve, 50));
+    seen = await link.seenByOthers();
+  }
+  await eventually("this server publishes its own hosts", async () => {
+    const { value: entries } = await client.getBelow(`${PREFIX_DEFAULT}/server/`);
+    return entries.some(({ value }) => value === JSON.stringify(["vm-own"]));
+  });
+  expect((await link.seenByOthers()).has("vm-own")).toBe(false);
+  await link.end();
+  client.close();
+  agent.socket.close();
+}, 60_000);
+
+test("a Consul that takes connections and never answers refuses changes within 10 s", async () => {
+  consul.pause();
+  const startedMs = performance.now();
+  const refused = await operate(first, "POST", "/v1/apply", { documents: [workload("frozen")] });
+  expect(performance.now() - startedMs).toBeLessThan(10_000);
+  consul.unpause();
+  expect([refused.status, refused.body.error.code]).toEqual([503, "store_unavailable"]);
+  const after = await operate(first, "POST", "/v1/apply", { documents: [workload("thawed")] });
+  expect(after.status).toBe(200);
+}, 60_000);
+
+test("a server that knew the mesh does not start on a Consul that forgot it", async () => {
+  const forgetful = await TestConsul.start();
+  const config = {
+    stateDir: join(root, "three"),
+    listen: { address: "127.0.0.1", port: 0 },
+    advertise: ["127.0.0.1"],
+    trustDomain: TRUST_DOMAIN,
+    consul: { url: forgetful.url },
+  };
+  const deps = { clock: systemClock(), timers: systemTimers(), log: SILENT_LOG };
+  await (await startRegistry(config, deps)).close();
+  await forgetful.wipe();
+  await expect(startRegistry(config, deps)).rejects.toThrow("holds no mesh under ironmesh/head");
+  await (await startRegistry({ ...config, isNewEpoch: true }, deps)).close();
+  await forgetful.stop();
+}, 60_000);
+
+test("a token file that others can read, or that holds none, is refused", async () => {
+  const tokenFile = join(root, "consul-token");
+  const starting = () =>
+    startRegistry(
+      {
+        stateDir: join(root, "four"),
+        listen: { address: "127.0.0.1", port: 0 },
+        advertise: ["127.0.0.1"],
+        trustDomain: TRUST_DOMAIN,
+        consul: { url: consul.url, tokenFile },
+      },
+      { clock: systemClock(), timers: systemTimers(), log: SILENT_LOG },
+    );
+  writeFileSync(tokenFile, "secret-id\n", { mode: 0o644 });
+  await expect(starting()).rejects.toThrow(`chmod 600 ${tokenFile}`);
+  rmSync(tokenFile);
+  writeFileSync(tokenFile, "two words\n", { mode: 0o600 });
+  await expect(starting()).rejects.toThrow("does not hold one token");
+});

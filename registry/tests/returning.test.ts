@@ -1,0 +1,195 @@
+// Hosts that were off for longer than their certificates live, against a real config server, by certificates that TLS finds expired.
+import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
+import type { CertificateResponse } from "../../agent/api/session/session.ts";
+import { SILENT_LOG } from "../../agent/base/log.ts";
+import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
+import { createCsr } from "../../agent/pki/x509.ts";
+import {
+  ask,
+  type Credentials,
+  TestAgent,
+} from "../../test/support/server/config-server-client.ts";
+import { AuthorityFiles } from "../ca/authority-files.ts";
+import { Issuer } from "../ca/issuer.ts";
+import { HOSTS_FIRST_MS } from "../http/expired-renewal.ts";
+import { type Registry, type RegistryConfig, startRegistry } from "../registry.ts";
+import { SqliteStore } from "../store/sqlite.ts";
+
+setDefaultTimeout(30_000);
+const DAY_MS = 86_400_000;
+const TRUST_DOMAIN = "mesh.test";
+let directory: string;
+let registry: Registry;
+let operator: string;
+let aheadMs = 0;
+
+const issuerAt = (stateDir: string, wallMs: number): Promise<Issuer> =>
+  Issuer.open(TRUST_DOMAIN, { files: new AuthorityFiles(stateDir), nowMs: () => wallMs });
+
+async function serve(more: Partial<RegistryConfig> = {}): Promise<void> {
+  const clock = systemClock();
+  registry = await startRegistry(
+    {
+      ...{ stateDir: directory, trustDomain: TRUST_DOMAIN, advertise: ["127.0.0.1"], ...more },
+      listen: { address: "127.0.0.1", port: 0 },
+    },
+    {
+      clock: { nowMs: () => clock.nowMs() + aheadMs, wallMs: () => clock.wallMs() },
+      timers: systemTimers(),
+      log: SILENT_LOG,
+    },
+  );
+  operator = readFileSync(registry.operatorTokenFile, "utf8").trim();
+}
+
+beforeEach(async () => {
+  aheadMs = 0;
+  directory = mkdtempSync(join(tmpdir(), "ironmesh-returning-"));
+  await issuerAt(directory, Date.now() - 30 * DAY_MS); // the CA is older than what it signed
+});
+afterEach(async () => {
+  await registry.close();
+  rmSync(directory, { recursive: true });
+});
+
+/** Members for a month, before the server starts. */
+async function withMembers(...names: readonly string[]): Promise<void> {
+  const store = new SqliteStore({
+    ...{ path: join(directory, "store.sqlite"), epoch: 1, replaceEpoch: false },
+  });
+  const joinedAtMs = Date.now() - 30 * DAY_MS;
+  const { version } = await store.position();
+  await store.commit({
+    ...{ expectVersion: version, put: [], remove: [], removeHosts: [], putAllocations: [] },
+    ...{ putDiscovered: [], removeDiscovered: [], who: "test", what: ["join"], atMs: joinedAtMs },
+    putHosts: names.map((name) => ({
+      ...{ name, serviceAccounts: ["default/web"], addresses: [], areAddressesPinned: false },
+      ...{ joinedAtMs, memberSinceMs: joinedAtMs },
+    })),
+  });
+  await store.close();
+}
+
+async function certificateOf(identity: string, days: number, ca = directory): Promise<Credentials> {
+  const { csrPem, keyPem } = await createCsr(identity);
+  const issuer = await issuerAt(ca, Date.now() - days * DAY_MS);
+  const grant = { name: "vm1", serviceAccounts: ["default/web"] };
+  const issued = await issuer.issue(csrPem, grant);
+  if (!issued.ok) throw new Error(issued.error);
+  return { cert: issued.value.certificates.join(""), key: keyPem };
+}
+
+/** Asks for a new certificate of these identities by that one. */
+async function renew(host: Credentials, ...identities: readonly string[]) {
+  const asked = await Promise.all(identities.map(createCsr));
+  const csrs = asked.map(({ csrPem }) => csrPem);
+  const answer = await ask<CertificateResponse>(
+    registry,
+    "POST",
+    "/v1/certificates",
+    { csrs },
+    { host },
+  );
+  const cert = answer.body.issued?.[0]?.certificates.join("") ?? "";
+  const { error } = answer.body as { readonly error?: { readonly message: string } };
+  return {
+    status: answer.status,
+    said: error?.message,
+    own: { cert, key: asked[0]?.keyPem ?? "" },
+  };
+}
+
+const VM1 = hostIdentity(TRUST_DOMAIN, "vm1");
+const WEB = `spiffe://${TRUST_DOMAIN}/ns/default/sa/web`;
+
+test("a host that was off for days gets its own certificate first, by that its workloads', and the audit names it", async () => {
+  await withMembers("vm1");
+  await serve();
+  const expired = await certificateOf(VM1, 4);
+  expect(await renew(expired, VM1)).toMatchObject({ status: 429 }); // hosts that are on come first
+  aheadMs = HOSTS_FIRST_MS;
+  expect(await renew(expired, VM1, WEB)).toMatchObject({ status: 403 });
+  expect(await renew(expired, WEB)).toMatchObject({ status: 403 });
+  expect(await renew(expired, VM1)).toMatchObject({ status: 200 });
+  const { status, own } = await renew(expired, VM1); // the answer may have been lost
+  expect(status).toBe(200);
+  expect(await renew(own, VM1, WEB)).toMatchObject({ status: 200 });
+  const audit = await ask<object>(registry, "GET", "/v1/audit?limit=1", undefined, { operator });
+  expect(JSON.stringify(audit.body)).toContain("vm1 came back");
+  // Now that the new one was used, the old one is worth nothing any more, nor is what is older still.
+  expect(await renew(expired, VM1)).toMatchObject({
+    ...{ status: 401, said: expect.stringContaining("newer certificates") },
+  });
+  expect(await renew(await certificateOf(VM1, 5), VM1)).toMatchObject({
+    ...{ status: 401, said: expect.stringContaining("earlier host") },
+  });
+  // By it nothing else opens.
+  const session = new TestAgent(registry, expired);
+  expect(await session.next()).toBeUndefined();
+});
+
+test("whoever else shows an expired certificate gets nothing", async () => {
+  await withMembers("vm1", "vm2");
+  await serve();
+  aheadMs = HOSTS_FIRST_MS;
+  const elsewhere = mkdtempSync(join(tmpdir(), "ironmesh-other-ca-"));
+  await issuerAt(elsewhere, Date.now() - 30 * DAY_MS);
+  const forged = await certificateOf(VM1, 4, elsewhere); // TLS calls it expired, not untrusted
+  rmSync(elsewhere, { recursive: true });
+  expect(await renew(forged, VM1)).toMatchObject({
+    ...{ status: 401, said: expect.stringMatching(/untrusted_issuer|bad_signature/) },
+  });
+  expect(await renew(await certificateOf(WEB, 4), VM1)).toMatchObject({ status: 401 });
+  expect(await renew(await certificateOf(VM1, 9), VM1)).toMatchObject({
+    ...{ status: 401, said: expect.stringContaining("too long ago") },
+  });
+  const expired = await certificateOf(VM1, 3);
+  const vm2 = hostIdentity(TRUST_DOMAIN, "vm2");
+  expect(await renew(expired, vm2)).toMatchObject({ status: 403 });
+  await ask(registry, "DELETE", "/v1/hosts/vm1", undefined, { operator });
+  expect(await renew(expired, VM1)).toMatchObject({
+    ...{ status: 401, said: expect.stringContaining("not a member") },
+  });
+});
+
+test("an old copy of a host gets nothing while the host is on, nor after it was, also at its address", async () => {
+  await withMembers("vm1");
+  await serve();
+  aheadMs = HOSTS_FIRST_MS;
+  const expired = await certificateOf(VM1, 1.1);
+  const host = new TestAgent(registry, await certificateOf(VM1, 0.9));
+  await host.opened();
+  host.hello("vm1");
+  await host.manifest();
+  const refused = { status: 401, said: expect.stringContaining("newer certificates") };
+  expect(await renew(expired, VM1)).toMatchObject(refused);
+  host.socket.terminate(); // it may be rebooting: its own certificate is valid still
+  expect(await renew(expired, VM1)).toMatchObject(refused);
+  expect(await renew(await certificateOf(VM1, 2.5), VM1)).toMatchObject(refused);
+});
+
+test("a host with an expired certificate can ask whether it has to join again", async () => {
+  await withMembers("vm1");
+  await serve();
+  const membership = async (days: number) => {
+    const host = await certificateOf(VM1, days);
+    return (await ask<object>(registry, "GET", "/v1/membership", undefined, { host })).body;
+  };
+  expect(await membership(3)).toMatchObject({ isMember: true }); // while hosts that are on come first
+  aheadMs = HOSTS_FIRST_MS;
+  expect(await membership(3)).toMatchObject({ isMember: true });
+  expect(await membership(9)).toMatchObject({ isMember: false });
+  await ask(registry, "DELETE", "/v1/hosts/vm1", undefined, { operator });
+  expect(await membership(3)).toMatchObject({ isMember: false });
+});
+
+test("--return-grace 0s: an expired certificate is worth nothing", async () => {
+  await withMembers("vm1");
+  await serve({ returnGraceMs: 0 });
+  aheadMs = HOSTS_FIRST_MS;
+  expect(await renew(await certificateOf(VM1, 1.1), VM1)).toMatchObject({ status: 401 });
+});

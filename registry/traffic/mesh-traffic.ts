@@ -1,0 +1,129 @@
+// The traffic of all config servers' agents (record 94). Servers exchange each host's own sums, because the two ends of a call may
+// report to different servers. An agent sends each difference to one server only, so the sums of a host that moved add up.
+import { EDGE_REPORT_INTERVAL_MS, type GraphNotes } from "../../agent/api/session/edges.ts";
+import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
+import type { Log } from "../../agent/base/log.ts";
+import { fitting, lacking, type OtherServers } from "../peers/other-servers.ts";
+import { sumsByService } from "./edge-graph.ts";
+import type { EdgeHistory } from "./edge-history.ts";
+import { MINUTE_MS, type SummedEdge, type Window, windowBefore } from "./edge-record.ts";
+import type { TrafficSeries } from "./traffic-series.ts";
+import { dense, minuteShare, sparse, summedEdgesOf, trafficShare } from "./traffic-share.ts";
+
+/** After the end of a minute: when its reports have arrived, and again for late reports, before the series make it final. */
+const GATHER_AFTER_MS = [8_000, 55_000];
+/** No reader waits for a minute's sums. */
+const GATHER_DEADLINE_MS = 2_000;
+/** Servers' clocks differ, so they ask for the same minute some seconds apart. */
+const MINUTE_FRESH_MS = 20_000;
+
+export interface WholeTraffic extends GraphNotes {
+  readonly records: readonly SummedEdge[];
+  /** Hosts with a session at any server that answered. */
+  readonly connected: ReadonlySet<string>;
+  readonly missing: readonly string[];
+}
+
+type Minute = ReturnType<typeof minuteShare.parse>;
+
+export interface MeshTrafficDeps {
+  readonly edges: EdgeHistory;
+  readonly series: Pick<TrafficSeries, "hearMinute">;
+  readonly others: OtherServers;
+  readonly hub: { readonly connectedHosts: readonly string[] };
+  readonly clock: Clock;
+  readonly timers: Timers;
+  readonly log: Log;
+}
+
+export class MeshTraffic {
+  readonly #deps: MeshTrafficDeps;
+  #last: { minute: number; atMs: number; sums: Promise<Minute> } | undefined;
+  #timer: Timer | undefined;
+  #isStopped = false;
+
+  constructor(deps: MeshTrafficDeps) {
+    this.#deps = deps;
+  }
+
+  /** The records are good for this window only. Never rejects. */
+  async read(window: Window, deadlineMs?: number): Promise<WholeTraffic> {
+    const { edges, others, hub } = this.#deps;
+    const { shares, missing } = await others.ask({
+      ...{ topic: "traffic", body: window, schema: trafficShare },
+      sinceMs: window.firstSlot * window.slotMs,
+      ...(deadlineMs === undefined ? {} : { deadlineMs }),
+    });
+    const theirs = shares.map(({ share }) => share);
+    const all = [edges, ...theirs];
+    const refused = new Map<string, number>();
+    for (const [reason, count] of all.flatMap((one) => Object.entries(one.refused)))
+      refused.set(reason, (refused.get(reason) ?? 0) + count);
+    const cut = shares.filter(({ share }) => share.isCut);
+    return {
+      records: [...edges.records, ...theirs.flatMap(summedEdgesOf)],
+      connected: new Set([...hub.connectedHosts, ...theirs.flatMap((one) => one.connected)]),
+      omitted: all.reduce((sum, one) => sum + one.omitted, 0),
+      evicted: all.reduce((sum, one) => sum + one.evicted, 0),
+      refused: Object.fromEntries(refused),
+      missing: [...missing, ...cut.map(({ url }) => lacking(url, "not all of its edges fit"))],
+    };
+  }
+
+  /** The graph's default window, so it mostly costs no further question. */
+  async lastMinute(): Promise<WholeTraffic & { readonly window: Window }> {
+    const window = windowBefore(this.#deps.clock.wallMs(), MINUTE_MS, EDGE_REPORT_INTERVAL_MS);
+    return { ...(await this.read(window)), window };
+  }
+
+  /** Sums a minute over all servers. It asks them only for their own shares, so questions cannot loop. */
+  minute(minute: number): Promise<Minute> {
+    const atMs = this.#deps.clock.nowMs();
+    if (this.#last?.minute !== minute || atMs - this.#last.atMs >= MINUTE_FRESH_MS)
+      this.#last = { minute, atMs, sums: this.#sum(minute) };
+    return this.#last.sums;
+  }
+
+  /** Feeds the series while there are other servers. Call it when the list of servers changes. */
+  follow(): void {
+    const { others, clock, timers, log } = this.#deps;
+    if (this.#isStopped || this.#timer !== undefined || others.isAlone) return;
+    const intoMs = clock.wallMs() % MINUTE_MS;
+    const waits = GATHER_AFTER_MS.map((ms) => (ms - intoMs + MINUTE_MS) % MINUTE_MS || MINUTE_MS);
+    this.#timer = timers.after(Math.min(...waits), () => {
+      this.#feed()
+        .catch((cause: unknown) =>
+          log.error("cannot sum the servers' traffic: this is a bug", { cause: String(cause) }),
+        )
+        .finally(() => {
+          this.#timer = undefined;
+          this.follow();
+        });
+    });
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+    this.#timer?.cancel();
+  }
+
+  /** One server sums for all, so the messages grow with the number of servers and not with its square. Without it, each sums itself. */
+  async #feed(): Promise<void> {
+    const { others, series, clock } = this.#deps;
+    const minute = Math.floor(clock.wallMs() / MINUTE_MS) - 1;
+    const question = { topic: "minute", body: { minute }, schema: minuteShare };
+    const told = await others.askFirst({ ...question, deadlineMs: 2 * GATHER_DEADLINE_MS });
+    const { sums, isWhole } = told ?? (await this.minute(minute));
+    series.hearMinute(minute, new Map(sums.map(([host, sum]) => [host, dense(sum)])), isWhole);
+  }
+
+  async #sum(minute: number): Promise<Minute> {
+    const window = { slotMs: MINUTE_MS, firstSlot: minute, endSlot: minute + 1 };
+    const traffic = await this.read(window, GATHER_DEADLINE_MS);
+    const all = [...sumsByService(traffic, window)]
+      .map(([host, sum]): Minute["sums"][number] => [host, sparse(sum)])
+      .filter(([, sum]) => sum.length > 0);
+    const sums = fitting(all);
+    return { sums, isWhole: traffic.missing.length === 0 && sums.length === all.length };
+  }
+}

@@ -1,0 +1,111 @@
+// One server's share of the traffic, as it travels to another server: every text, list and number bounded, nothing unknown (record 94).
+import * as z from "zod";
+import { interleave } from "../../agent/base/interleave.ts";
+import { fitting } from "../peers/other-servers.ts";
+import { edgeSample } from "../push/edge-message.ts";
+import { EDGES_MAX, type EdgeHistory } from "./edge-history.ts";
+import {
+  ANSWERS_KEPT,
+  FIELDS,
+  FINE_WINDOW_MS_MAX,
+  MINUTE_MS,
+  MINUTES,
+  SLOT_MS,
+  type SummedEdge,
+  type Window,
+} from "./edge-record.ts";
+
+/** As many as a server has sessions. */
+export const SHARED_HOSTS_MAX = 10_000;
+
+const amount = z.number().min(0).max(1e24);
+export const hostName = z.string().min(1).max(253);
+/** [field, amount], without the zeros. */
+const sparseSum = z
+  .array(
+    z.tuple([
+      z
+        .int()
+        .min(0)
+        .max(FIELDS - 1),
+      amount,
+    ]),
+  )
+  .max(FIELDS);
+export const edgeFacts = edgeSample.pick({
+  ...{ reporter: true, source: true, destination: true },
+  ...{ service: true, protocol: true, security: true },
+} as const);
+
+const slot = z.int().min(0);
+export const windowShape = z
+  .strictObject({ slotMs: z.literal([SLOT_MS, MINUTE_MS]), firstSlot: slot, endSlot: slot })
+  .refine(({ slotMs, firstSlot, endSlot }) => {
+    const slotsMax = slotMs === SLOT_MS ? FINE_WINDOW_MS_MAX / SLOT_MS : MINUTES;
+    return endSlot > firstSlot && endSlot - firstSlot <= slotsMax;
+  });
+
+export const trafficShare = z.strictObject({
+  edges: z
+    .array(
+      z.strictObject({
+        host: hostName,
+        facts: edgeFacts,
+        sum: sparseSum,
+        answers: z.array(edgeSample.shape.answers.element).max(ANSWERS_KEPT),
+      }),
+    )
+    .max(EDGES_MAX),
+  isCut: z.boolean(),
+  connected: z.array(hostName).max(SHARED_HOSTS_MAX),
+  omitted: amount,
+  evicted: amount,
+  refused: z
+    .record(z.string().regex(/^[a-z][a-z_]{0,31}$/), amount)
+    .refine((reasons) => Object.keys(reasons).length <= 16),
+});
+type TrafficShare = z.infer<typeof trafficShare>;
+
+/** One minute of the whole mesh, by service. */
+export const minuteShare = z.strictObject({
+  sums: z.array(z.tuple([edgeSample.shape.service, sparseSum])).max(4 * EDGES_MAX),
+  isWhole: z.boolean(),
+});
+
+export const sparse = (sum: Float64Array): [number, number][] =>
+  [...sum.entries()].filter(([, value]) => value > 0);
+
+export function dense(pairs: z.infer<typeof sparseSum>, sum = new Float64Array(FIELDS)) {
+  for (const [field, value] of pairs) sum[field] = (sum[field] as number) + value;
+  return sum;
+}
+
+/** Edges with traffic come first, so a cut drops idle ones first. Hosts take turns, so one host cannot push out the others. */
+export function trafficShareOf(
+  history: EdgeHistory,
+  connected: string[],
+  window: Window,
+): TrafficShare {
+  const sum = new Float64Array(FIELDS);
+  const all = [...history.records].map((record) => {
+    record.sum(sum.fill(0), window);
+    const answers = record
+      .answersSince(window.firstSlot * window.slotMs)
+      .map(({ status, flags, count }) => ({ status, flags, count }));
+    return { host: record.host, facts: record.facts, sum: sparse(sum), answers };
+  });
+  const busy = all.filter(({ sum }) => sum.length > 0);
+  const inTurns = interleave([...Map.groupBy(busy, ({ host }) => host).values()]);
+  const edges = fitting([...inTurns, ...all.filter(({ sum }) => sum.length === 0)]);
+  const isCut = edges.length < busy.length;
+  const { omitted, evicted, refused } = history;
+  return { edges, isCut, connected, omitted, evicted, refused };
+}
+
+/** They know only the window that was asked for. */
+export const summedEdgesOf = ({ edges }: TrafficShare): SummedEdge[] =>
+  edges.map(({ host, facts, sum, answers }) => ({
+    ...{ host, facts },
+    sum: (into) => void dense(sum, into as Float64Array<ArrayBuffer>),
+    answersSince: () => answers,
+  }));

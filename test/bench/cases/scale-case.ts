@@ -1,0 +1,97 @@
+// The cost of a request by the size of the mesh: the same load with the services of this benchmark, and with 5,000 more, 1,000 policies
+// and 2,000 routes at the gateway.
+
+import { cpuMicros } from "../cpu.ts";
+import { median, wrk } from "../measure.ts";
+import { CLIENT_UID, declare, type Mesh } from "../mesh.ts";
+import { BACKEND_PORT } from "../peers.ts";
+import type { Row } from "../table.ts";
+import { declareEdge } from "./gateway-case.ts";
+import type { Contender, Pace } from "./load-cases.ts";
+
+const SERVICES = 5_000;
+const POLICIES = 1_000;
+const ROUTES = 2_000;
+const CONNECTIONS = 64;
+
+export async function scaleCase(mesh: Mesh, pace: Pace): Promise<Row[]> {
+  const pair: Contender = {
+    ...{ name: "ironmesh", address: mesh.backend, port: BACKEND_PORT },
+    pids: [mesh.agents.a, mesh.agents.b],
+  };
+  const edge = await declareEdge(mesh);
+  const cases = [
+    { name: "mTLS pair, 1 KB, c64", url: `http://${pair.address}:${pair.port}/1k`, of: pair },
+    { name: "edge, HTTPS, 1 KB, c64", url: `https://${edge.address}:${edge.port}/1k`, of: edge },
+  ];
+  const small = cases.map(({ url, of }) => median(costs(url, of.pids, pace)));
+  const more = [...services(), ...policies(), ...routes()];
+  await declare("scale", more.join("---\n"));
+  return cases.map(({ name, url, of }, i) => {
+    const [before, after] = [small[i] ?? Number.NaN, median(costs(url, of.pids, pace))];
+    return {
+      name: `${name}, with ${SERVICES} services, ${POLICIES} policies and ${ROUTES} routes more`,
+      measure: "CPU us/request",
+      ...{ ours: after, peer: before, peerName: "without", ratio: after / before },
+      ...{ must: 1.05, goal: 1 },
+    };
+  });
+}
+
+function costs(url: string, pids: readonly number[], { rounds, seconds }: Pace): number[] {
+  const found: number[] = [];
+  for (let round = -1; round < rounds; round++) {
+    const before = cpuMicros(pids);
+    const load = wrk("a", CLIENT_UID, url, { connections: CONNECTIONS, seconds });
+    if (load.errors !== undefined) throw new Error(`scale: ${load.errors}`);
+    if (round >= 0) found.push((cpuMicros(pids) - before) / load.requests);
+  }
+  return found;
+}
+
+/** Each as an operator declares a service beside the mesh. */
+const services = (): string[] =>
+  Array.from(
+    { length: SERVICES },
+    (_, i) => `apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: { name: scale-${i}, namespace: scale }
+spec:
+  hosts: [scale-${i}.example.com]
+  resolution: STATIC
+  ports: [{ number: 80, name: http, protocol: HTTP }]
+  endpoints: [{ address: 10.79.${Math.floor(i / 250)}.${1 + (i % 250)} }]
+`,
+  );
+
+/** In the backend's own namespace, so that its agent has all of them; each for some other workload of it. */
+const policies = (): string[] =>
+  Array.from(
+    { length: POLICIES },
+    (_, i) => `apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: scale-${i}, namespace: default }
+spec:
+  selector: { matchLabels: { app: scale-${i} } }
+  action: DENY
+  rules:
+    - from: [{ source: { principals: [mesh.local/ns/scale/sa/caller-${i}] } }]
+      to: [{ operation: { paths: ["/scale/${i}/*"] } }]
+`,
+  );
+
+/** At the gateway of gateway-case.ts, beside the one that takes all: each path to a service of its own. */
+const routes = (): string[] =>
+  Array.from(
+    { length: ROUTES },
+    (_, i) => `apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: { name: scale-${i}, namespace: default }
+spec:
+  hosts: ["*"]
+  gateways: [edge]
+  http:
+    - match: [{ uri: { prefix: /scale/${i}/ } }]
+      route: [{ destination: { host: scale-${i}.example.com } }]
+`,
+  );

@@ -1,0 +1,155 @@
+// What the documents name exists: files, names of the code, commands with their options, npm scripts. Only what can be told apart from
+// names of other programs is looked at.
+import { expect, test } from "bun:test";
+import { readFileSync } from "node:fs";
+import { meshctl } from "../support/base/cli-terminal.ts";
+
+const ROOT = new URL("../../", import.meta.url).pathname;
+const FILES = Bun.spawnSync(["git", "ls-files", "--cached", "--others", "--exclude-standard"], {
+  cwd: ROOT,
+})
+  .stdout.toString()
+  .trim()
+  .split("\n");
+const textOf = (file: string): string => readFileSync(ROOT + file, "utf8");
+/** Entries of CHANGELOG.md are of their day. */
+const PAGES = FILES.filter((one) => /^(docs\/.*|README|STYLE|CONTRIBUTING)\.md$/.test(one));
+
+/** Names of other programs, and of files that only a build or an example has. */
+const FOREIGN = new Set([
+  "index.ts", // of the names that STYLE.md forbids
+  "ticketKeys", // Node's, which Bun lacks (record 28)
+  "setTicketKeys",
+  "getTicketKeys",
+  "BUN_JSC_logGC",
+  "http2_protocol_options.allow_connect", // Envoy's
+]);
+
+interface Mention {
+  readonly document: string;
+  readonly text: string;
+}
+/** In backquotes; blocks of code apart. */
+const MENTIONS: readonly Mention[] = PAGES.flatMap((document) =>
+  [
+    ...textOf(document)
+      .replace(/^```[\s\S]*?^```/gm, "")
+      .matchAll(/`([^`]+)`/g),
+  ].map(([, text = ""]) => ({ document, text: text.replace(/\s+/g, " ") })),
+);
+const COMMANDS: readonly Mention[] = [
+  ...MENTIONS,
+  ...PAGES.flatMap((document) =>
+    [...textOf(document).matchAll(/^```sh\n([\s\S]*?)^```/gm)].flatMap(([, lines = ""]) =>
+      lines.split("\n").map((text) => ({ document, text: text.replace(/\s+#.*/, "") })),
+    ),
+  ),
+];
+
+const told = ({ document, text }: Mention): string => `${document}: ${text}`;
+
+test("every file that a document names exists", () => {
+  const whole =
+    /(?<![\w./-])(?:agent|registry|cli|test|docs|systemd|ansible)\/[\w./-]+\.(?:ts|md|yaml|txt)\b/g;
+  const unknown = PAGES.flatMap((document) =>
+    (textOf(document).match(whole) ?? [])
+      .filter((path) => !FILES.includes(path))
+      .map((text) => told({ document, text })),
+  );
+  expect(unknown).toEqual([]);
+  const rooms = new Set(
+    FILES.flatMap(
+      (file) => /^(?:agent|registry)\/([^/.]+)\//.exec(file)?.[1] ?? file.split("/")[0],
+    ),
+  );
+  const exists = (path: string): boolean => {
+    const wanted = path.replace(/\/$/, "");
+    const isWhole = /^(agent|registry|cli|test|docs|systemd|ansible|\.ci)\//.test(wanted);
+    const ends = [wanted, `${wanted}.ts`];
+    return FILES.some((file) =>
+      isWhole
+        ? ends.includes(file) || file.startsWith(`${wanted}/`)
+        : ends.some((end) => `/${file}`.endsWith(`/${end}`)) || `/${file}`.includes(`/${wanted}/`),
+    );
+  };
+  const missing = MENTIONS.filter(({ text }) =>
+    text.split(" ").some((word) => {
+      const [first = ""] = word.split("/");
+      const isPath =
+        /^[a-z0-9.][\w.-]*(\/[\w.-]+)*\/?$/.test(word) &&
+        (/^[a-z0-9/.-]+\.ts$/.test(word) || (word.includes("/") && rooms.has(first)));
+      return isPath && !FOREIGN.has(word) && !exists(word);
+    }),
+  );
+  expect(missing.map(told)).toEqual([]);
+});
+
+test("every name of the code that a document names exists", () => {
+  const sources = FILES.filter((file) =>
+    /^(agent|registry|cli|test|ansible|systemd|\.ci)\/|\.ts$/.test(file),
+  )
+    .filter((file) => !file.endsWith(".json") && !file.endsWith("documents.test.ts"))
+    .map(textOf);
+  const known = new Set(sources.flatMap((text) => text.match(/[A-Za-z_$][\w$]*/g) ?? []));
+  const isKnown = (name: string): boolean => {
+    const [owner = "", member] = name.split(".");
+    if (member === undefined || !known.has(owner)) return known.has(owner);
+    const declares = new RegExp(`\\bclass ${owner}\\b`);
+    const declaring = sources.filter((text) => declares.test(text));
+    return declaring.length === 0 || declaring.some((text) => text.includes(member));
+  };
+  const missing = MENTIONS.filter(({ text }) => {
+    const [name = ""] = text.split("(");
+    const isName = /^[A-Za-z_$][\w$]*(\.[A-Za-z_$][\w$]*)*$/.test(name) && /[a-z][A-Z]/.test(name);
+    return isName && !FOREIGN.has(name) && !isKnown(name);
+  });
+  expect(missing.map(told)).toEqual([]);
+});
+
+test("every command of meshctl and every option that a document names exists", async () => {
+  const missing: string[] = [];
+  for (const mention of COMMANDS)
+    for (const [, words = ""] of mention.text.matchAll(/(?:^|[\s/])meshctl ([^|;&()]+)/g)) {
+      const found = await whatIsMissing(words.trim().split(/\s+/));
+      if (found !== undefined) missing.push(`${told(mention)}: ${found}`);
+    }
+  expect(missing).toEqual([]);
+});
+
+/** The demo parses its own words, and ends the process after its help. */
+const helps = new Map([["demo", textOf("cli/demo/command.ts")]]);
+/** Empty: there is no such command. */
+async function helpOf(path: readonly string[]): Promise<string> {
+  const key = path.join(" ");
+  const known = helps.get(key);
+  if (known !== undefined) return known;
+  const { exitCode, out } = await meshctl([...path, "--help"]);
+  // Of an unknown command it shows the help of what stands before that.
+  const help = exitCode === 0 && out.startsWith(`Usage: meshctl ${key} `) ? out : "";
+  helps.set(key, help);
+  return help;
+}
+
+async function whatIsMissing(words: readonly string[]): Promise<string | undefined> {
+  const [name = "", below = ""] = words;
+  if (!/^[a-z]+$/.test(name)) return undefined;
+  let help = await helpOf([name]);
+  if (help === "") return name;
+  if (/^Commands:/m.test(help) && /^[a-z]+$/.test(below)) {
+    const more = await helpOf([name, below]);
+    if (more === "") return `${name} ${below}`;
+    help += more;
+  }
+  return words.find((word) => {
+    const [option] = /^--[a-z][a-z0-9-]*/.exec(word) ?? [];
+    return option !== undefined && !new RegExp(`${option}\\b(?!-)`).test(help);
+  });
+}
+
+test("every npm script that a document names exists", () => {
+  const { scripts } = JSON.parse(textOf("package.json")) as { scripts: Record<string, string> };
+  const missing = COMMANDS.filter(({ text }) =>
+    [...text.matchAll(/\bnpm run ([\w:-]+)/g)].some(([, name = ""]) => !(name in scripts)),
+  );
+  expect(missing.map(told)).toEqual([]);
+});

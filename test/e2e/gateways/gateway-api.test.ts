@@ -1,0 +1,157 @@
+// Gateways of the Gateway API with clients that nobody here wrote: curl, the gRPC client of Node, a shell's TCP, and dig. Host a is at the edge, c has no
+// agent, the apps are on b.
+import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { writeFileSync } from "node:fs";
+import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
+import { testServerPem } from "../../support/security/test-pki.ts";
+import { askEdge, EDGE, edgeMesh } from "../support/gateway-mesh.ts";
+import type { Mesh } from "../support/mesh.ts";
+import { PEERS, SECURE, UID } from "../support/ports.ts";
+import { RESOURCES } from "../support/resources.ts";
+
+setDefaultTimeout(120_000);
+const can = await canRun("gateways of the Gateway API");
+const route = (kind: string, spec: string): string => `
+apiVersion: gateway.networking.k8s.io/v1
+kind: ${kind}
+metadata: { name: ${kind.toLowerCase()} }
+spec: { parentRefs: [{ name: public }], ${spec} }
+---`;
+const GATEWAY = `${EDGE}apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: peers }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { uid: ${UID.chat} }
+  services:
+    - { name: calls, ports: [{ port: 80, targetPort: ${PEERS.grpc}, protocol: GRPC }] }
+    - { name: vault, ports: [{ port: 443, targetPort: ${SECURE.one}, protocol: HTTPS }] }
+---
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: names }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { uid: 0 }
+  services: [{ name: names, ports: [{ port: 53, protocol: UDP }] }]
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: { name: public }
+spec:
+  gatewayClassName: istio
+  listeners:
+    - { name: http, port: 80, protocol: HTTP }
+    - { name: vault, port: 443, protocol: TLS, tls: { mode: Passthrough } }
+    - { name: raw, port: 7000, protocol: TCP }
+    - { name: dns, port: 53, protocol: UDP }
+    - { name: https, port: 443, protocol: HTTPS, hostname: shop.test, tls: { certificateRefs: [{ name: shop }] } }
+---${route("HTTPRoute", "rules: [{ matches: [{ path: { value: /status } }], backendRefs: [{ name: web, port: 80 }] }]")}${route(
+  "GRPCRoute",
+  "rules: [{ matches: [{ method: { service: peer.Peer, method: Hold } }], backendRefs: [{ name: calls, port: 80 }] }]",
+)}${route("TLSRoute", "hostnames: ['*.vault.test'], rules: [{ backendRefs: [{ name: vault, port: 443 }] }]")}${route(
+  "TCPRoute",
+  "rules: [{ backendRefs: [{ name: raw, port: 9000 }] }]",
+)}${route("UDPRoute", "rules: [{ backendRefs: [{ name: names, port: 53 }] }]").replace("/v1", "/v1alpha2")}
+`;
+
+const NO_NAMES = `
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: no-names }
+spec:
+  selector: { matchLabels: { istio: ingressgateway } }
+  action: DENY
+  rules: [{ from: [{ source: { ipBlocks: ["${ADDRESS.c}/32"] } }], to: [{ operation: { ports: ["53"] } }] }]
+`;
+
+describe.skipIf(!can)("a Gateway of the Gateway API", () => {
+  let mesh: Mesh;
+  let certificate: string;
+
+  beforeAll(async () => {
+    mesh = await edgeMesh();
+    const { directory } = mesh.hosts;
+    const { certificatePem, keyPem } = await testServerPem(["*.vault.test", "shop.test"]);
+    certificate = `${directory}/vault.pem`;
+    writeFileSync(certificate, certificatePem);
+    writeFileSync(`${directory}/vault.key`, keyPem);
+    const serve = async (name: string, ...words: readonly string[]): Promise<void> => {
+      const program = await mesh.hosts.nodeProgram(`${import.meta.dirname}/../programs/${name}.ts`);
+      mesh.hosts.spawn("b", ["node", program, ...words], { uid: UID.chat, log: name });
+    };
+    const resolver = await mesh.remote("b", 0);
+    await resolver.run((kit, address) => kit.serveNames(address, "192.0.2.77"), ADDRESS.b);
+    await serve("grpc-peer", "serve", `${PEERS.grpc}`);
+    await serve("tls-backend", `${SECURE.one}`, "vault", certificate, `${directory}/vault.key`);
+    const files = ["--cert", certificate, "--key", `${directory}/vault.key`];
+    await mesh.meshctl("secret", "create", "shop", ...files);
+    await mesh.apply(`${RESOURCES}---${GATEWAY}`);
+  });
+  afterAll(() => mesh?.down());
+
+  /** The output of a client without an agent. */
+  const run = async (...command: readonly string[]): Promise<string> =>
+    (await mesh.hosts.run("c", command, { uid: UID.outside })).stdout;
+  const get = (url: string, ...words: readonly string[]) => askEdge(mesh, url, ...words);
+  const call = async (verb: string): Promise<unknown> => {
+    const program = await mesh.hosts.nodeProgram(`${import.meta.dirname}/../programs/grpc-peer.ts`);
+    const job = JSON.stringify({ count: 10, bytes: 100 });
+    return JSON.parse(await run("node", program, verb, `${ADDRESS.a}:80`, job));
+  };
+
+  test("leads requests by its HTTPRoute, and on the same port gRPC calls by its GRPCRoute", async () => {
+    expect(await get("http://shop.test/status/201")).toBe("status 201\n 201");
+    expect(await get("http://shop.test/other")).toEndWith(" 404");
+    await eventually("the gRPC server answers", async () => {
+      const { count } = (await call("both")) as { readonly count?: number };
+      return count === 10;
+    });
+    // No rule has this method: UNIMPLEMENTED.
+    expect(await call("gone")).toMatchObject({ code: 12 });
+  });
+
+  test("passes TLS on by the server name, as its TLSRoute says", async () => {
+    const trusted = ["--cacert", certificate];
+    await eventually("the HTTPS server answers", async () => {
+      const answer = await get("https://a.vault.test/", ...trusted);
+      return answer === "vault a.vault.test\n 200";
+    });
+    expect(await get("https://other.test/", "-k")).toBe(" 000");
+  });
+
+  test("ends the TLS of a listener beside it, by a certificate that the server sent", async () => {
+    const answer = await get("https://shop.test/status/201", "--cacert", certificate);
+    expect(answer).toBe("status 201\n 201");
+  });
+
+  test("carries what it cannot read, as its TCPRoute says", async () => {
+    const talk = `exec 3<>/dev/tcp/${ADDRESS.a}/7000; echo hello >&3; head -n 1 <&3`;
+    expect(await run("timeout", "5", "bash", "-c", talk)).toBe("hello\n");
+  });
+
+  test("leads datagrams as its UDPRoute says: dig hears the address that it asked, as long as a policy admits it", async () => {
+    const names = Array.from({ length: 20 }, (_, i) => `n${i}.example.org`);
+    const ask = (server: string) =>
+      run("dig", `@${server}`, "+short", "+tries=1", "+time=2", ...names);
+    const all = names.map(() => "192.0.2.77\n").join("");
+    await eventually("a name", async () => (await ask(ADDRESS.a)) === all);
+    for (const server of [ADDRESS.a, ADDRESS6.a])
+      expect([server, await ask(server)]).toEqual([server, all]);
+    await mesh.apply(NO_NAMES);
+    await eventually("a refusal", async () => {
+      const answer = await run(
+        "dig",
+        `@${ADDRESS.a}`,
+        "+short",
+        "+tries=1",
+        "+time=1",
+        "a.example.org",
+      );
+      return !answer.includes("192.0.2.77");
+    });
+    expect(await get("http://shop.test/status/201")).toBe("status 201\n 201");
+  });
+});

@@ -1,0 +1,209 @@
+// Certificates that the config server gives to a gateway: host a is at the edge, c has the server and clients, and the app is on b.
+import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { X509Certificate } from "node:crypto";
+import { mkdirSync, renameSync, writeFileSync } from "node:fs";
+import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
+import { type TestAuthority, testAuthority, testLeaf } from "../../support/security/test-pki.ts";
+import type { ClientsJob, ClientsOutcome } from "../programs/https-clients.ts";
+import { askEdge, EDGE, edgeMesh } from "../support/gateway-mesh.ts";
+import type { Mesh } from "../support/mesh.ts";
+import { UID } from "../support/ports.ts";
+import { RESOURCES } from "../support/resources.ts";
+
+setDefaultTimeout(120_000);
+const can = await canRun("gateway certificates");
+const isFull = process.env["IRONMESH_TIER"] === "full"; // Pebble is installed there
+const HOST = "shop.example.com";
+const GATEWAY = `${EDGE}apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: { name: public }
+spec:
+  selector: { istio: ingressgateway }
+  servers:
+    - port: { number: 80, name: http, protocol: HTTP }
+      hosts: [${HOST}]
+      tls: { httpsRedirect: true }
+    - port: { number: 443, name: https, protocol: HTTPS }
+      hosts: [${HOST}]
+      tls: { mode: SIMPLE, credentialName: shop }
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: { name: shop }
+spec:
+  hosts: [${HOST}]
+  gateways: [public]
+  http: [{ route: [{ destination: { host: web, port: { number: 80 } } }] }]
+`;
+let mesh: Mesh;
+let authority: TestAuthority;
+
+beforeAll(async () => {
+  if (!can) return;
+  mesh = await edgeMesh();
+  authority = await testAuthority();
+  await mesh.apply(`${RESOURCES}---${GATEWAY}`);
+});
+afterAll(() => mesh?.down());
+
+/** Gives the server a new certificate; its SHA-256. */
+async function renew(): Promise<string> {
+  const { certificates, keyPem } = await testLeaf(authority, [HOST]);
+  const [cert, key] = ["cert", "key"].map((name) => `${mesh.hosts.directory}/${name}.pem`);
+  writeFileSync(`${cert}`, certificates.join("\n"));
+  writeFileSync(`${key}`, keyPem);
+  await mesh.meshctl("secret", "create", "shop", "--cert", `${cert}`, "--key", `${key}`);
+  return new X509Certificate(certificates[0] ?? "").fingerprint256;
+}
+
+/** What a new connection is shown; undefined: nothing. */
+async function shown(): Promise<X509Certificate | undefined> {
+  const only = ["-k", "-o", "/dev/null", "-w", "%{certs}"];
+  const stdout = await askEdge(mesh, `https://${HOST}/`, ...only);
+  const [pem] = /-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/.exec(stdout) ?? [];
+  return pem === undefined ? undefined : new X509Certificate(pem);
+}
+const isShown = (certificate: string) =>
+  eventually(
+    "the gateway shows the certificate",
+    async () => (await shown())?.fingerprint256 === certificate,
+  );
+
+/** New certificates are served while clients ask without a pause: no request and no connection is lost. `replace` resolves to the SHA-256 of
+ *  the next. */
+async function expectNothingLost(
+  first: string,
+  replace: () => Promise<string>,
+  times: number,
+  roots = authority.pem,
+): Promise<void> {
+  const source = new URL("../programs/https-clients.ts", import.meta.url).pathname;
+  const job: ClientsJob = {
+    ...{ address: ADDRESS.a, host: HOST, path: "/status/201" },
+    authority: roots,
+  };
+  const command = ["node", await mesh.hosts.nodeProgram(source), JSON.stringify(job)];
+  const log = `clients-${++runs}`;
+  const clients = mesh.hosts.spawn("c", command, { uid: UID.outside, log });
+  await eventually("clients get answers", () => mesh.log(log).includes("begun"));
+  const given = [first];
+  for (let i = 0; i < times; i++) {
+    const next = await replace();
+    given.push(next);
+    await eventually("clients are shown the next", () => mesh.log(log).includes(`shown ${next}`));
+  }
+  const ended = new Promise((resolve) => clients.once("exit", resolve));
+  clients.kill("SIGTERM");
+  await ended;
+  const outcome = JSON.parse(mesh.log(log).split("\n").at(-1) ?? "");
+  const { answered, lost, certificates } = outcome as ClientsOutcome;
+  expect(lost).toEqual([]);
+  expect(answered).toBeGreaterThan(given.length);
+  expect(certificates).toEqual(expect.arrayContaining(given));
+}
+let runs = 0;
+
+describe.skipIf(!can)("certificates change under load, and nothing is lost", () => {
+  test("by `meshctl secret`, without a file on the host", async () => {
+    const first = await renew();
+    await isShown(first);
+    await expectNothingLost(first, renew, 3);
+  });
+
+  test("by files on the edge host that are replaced one after the other", async () => {
+    const place = `${mesh.stateOf("agent-a")}/credentials/shop`;
+    mkdirSync(place, { recursive: true });
+    const replace = async (): Promise<string> => {
+      const { certificates, keyPem } = await testLeaf(authority, [HOST]);
+      writeFileSync(`${place}/tls.crt`, certificates.join("\n"));
+      await Bun.sleep(1_500); // connections come while the key is still the earlier one's
+      writeFileSync(`${place}/tls.key`, keyPem);
+      return new X509Certificate(certificates[0] ?? "").fingerprint256;
+    };
+    const first = await replace();
+    await isShown(first);
+    await expectNothingLost(first, replace, 2);
+    renameSync(place, `${place}.old`); // what the server gives holds again
+  });
+
+  test("a certificate outlives the server, also over a restart of the agent", async () => {
+    const certificate = await renew();
+    await isShown(certificate);
+    await mesh.kill("server");
+    await mesh.kill("a");
+    mesh.startAgent("a");
+    await mesh.untilServing("a");
+    await isShown(certificate);
+  });
+});
+
+/** An authority on host c, which finds hosts by the mesh's world. Returns its directory's URL. */
+async function startPebble(): Promise<string> {
+  const files = mesh.hosts.directory;
+  const own = await testLeaf(authority, [ADDRESS.c]);
+  writeFileSync(`${files}/pebble.crt`, own.certificates.join(""));
+  writeFileSync(`${files}/pebble.key`, own.keyPem);
+  writeFileSync(`${files}/authority.pem`, authority.pem);
+  const pebble = {
+    listenAddress: `${ADDRESS.c}:14000`,
+    managementListenAddress: `${ADDRESS.c}:15000`,
+    certificate: `${files}/pebble.crt`,
+    privateKey: `${files}/pebble.key`,
+    httpPort: 80,
+    tlsPort: 443,
+  };
+  writeFileSync(`${files}/pebble.json`, JSON.stringify({ pebble }));
+  const command = ["pebble", "-config", `${files}/pebble.json`, "-dnsserver", `${ADDRESS.c}:53`];
+  const env = { PEBBLE_VA_NOSLEEP: "1" };
+  mesh.hosts.spawn("c", command, { uid: UID.outside, env, log: "pebble" });
+  await eventually("Pebble listens", () => mesh.log("pebble").includes("ACME directory available"));
+  await mesh.world.run(
+    (kit, host, address) => void kit.names.set(host, { addresses: [address], ttl: 1 }),
+    HOST,
+    ADDRESS.a,
+  );
+  return `https://${ADDRESS.c}:14000/dir`;
+}
+
+const inFull: typeof test | (() => void) = can && isFull ? test : () => {};
+inFull(
+  "a certificate is ordered by ACME, for the hosts of the Gateway, once an operator agrees to the terms",
+  async () => {
+    await mesh.kill("server");
+    mesh.startServer(); // the test before may have left none
+    await eventually("the config server answers", () =>
+      mesh.meshctl("secret", "list").then(
+        () => true,
+        () => false,
+      ),
+    );
+    const directory = await startPebble();
+    const order = ["secret", "order", "shop", "--acme-server", directory];
+    const known = [...order, "--acme-ca", `${mesh.hosts.directory}/authority.pem`];
+    const refused = await mesh.meshctl(...known).catch(String);
+    expect(refused).toContain("terms of service");
+    const got = await mesh.meshctl(...known, "--agree-to-terms");
+    expect(got).toContain(`has a certificate for ${HOST}`);
+    await eventually("the gateway shows it", async () =>
+      (await shown())?.issuer.includes("Pebble Intermediate"),
+    );
+    expect(await mesh.meshctl("secret", "list")).toMatch(/^shop +shop\.example\.com +Pebble/m);
+    const { stdout: root } = await mesh.hosts.run(
+      "c",
+      ["curl", "-sk", `https://${ADDRESS.c}:15000/roots/0`],
+      { uid: UID.outside },
+    );
+    const again = async (): Promise<string> => {
+      const before = (await shown())?.fingerprint256;
+      await mesh.meshctl(...known, "--agree-to-terms");
+      let now: string | undefined;
+      await eventually("the gateway shows the next", async () => {
+        now = (await shown())?.fingerprint256;
+        return now !== undefined && now !== before;
+      });
+      return now ?? "";
+    };
+    const first = (await shown())?.fingerprint256 ?? "";
+    await expectNothingLost(first, again, 2, root);
+  },
+);

@@ -1,0 +1,237 @@
+// `meshctl adopt --apply` with real agents: steps that are kept, and sabotaged steps that are undone on the host, on its callers and in the server.
+import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
+import { rmSync, writeFileSync } from "node:fs";
+import type { MeshStatus } from "../../../agent/api/operator/operator-api.ts";
+import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
+import { fullTierTest } from "../../support/base/full-tier.ts";
+import { ADDRESS, canRun, eventually, type HostName } from "../../support/hosts/hosts.ts";
+import { Mesh } from "../support/mesh.ts";
+import { UID } from "../support/ports.ts";
+
+setDefaultTimeout(300_000);
+const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("adopt --apply"));
+const test = fullTierTest(can);
+const [APPS, SHOP, TWIN] = [7400, 7500, 7600];
+const SECOND = ADDRESS.b.replace(/\d+$/, "22");
+/** An address of host c that b reaches by a route of its own. */
+const FAR = "10.80.0.3";
+const ROUTE = `${FAR}/32 via ${ADDRESS.c}`;
+const WITHIN = `${12 + Number(process.env["IRONMESH_PATIENCE"] ?? 1) * 3}s`;
+
+let mesh: Mesh;
+const file = (name: string): string => `${mesh.hosts.directory}/${name}`;
+const sh = async (host: HostName, uid: number, script: string): Promise<string> =>
+  (await mesh.hosts.run(host, ["bash", "-c", script], { uid })).stdout.trim();
+const status = (host: HostName, uid: number, port: number, more = ""): Promise<string> =>
+  sh(host, uid, `curl -s -m 5 -o /dev/null -w '%{http_code}' ${more} http://${ADDRESS.b}:${port}/`);
+const EVERY_PORT = `curl -s -m 5 -w '%{http_code} ' http://${ADDRESS.b}:${APPS}/ --next -sk -m 5 -w '%{http_code} ' https://${ADDRESS.b}:${APPS + 2}/
+  timeout 5 head -c 4 < /dev/tcp/${ADDRESS.b}/${APPS + 1}
+  exec 3<> /dev/udp/${ADDRESS.b}/${APPS + 3}; echo -n hi >&3; timeout 3 head -c 2 <&3`;
+
+const SHOP_YAML = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: shop, labels: { app: shop } }
+spec:
+  hosts: [b]
+  serviceAccount: shop
+  process: { uid: ${UID.secureOne} }
+  services: [{ name: shop, ports: [{ port: ${SHOP}, protocol: HTTP }] }]
+---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: shop }
+spec:
+  selector: { matchLabels: { app: shop } }
+  rules:
+    - from: [{ source: { serviceAccounts: [client] } }, { source: { ipBlocks: [${FAR}] } }]`;
+
+const OTHER_YAML = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: meanwhile }
+spec:
+  hosts: [a]
+  serviceAccount: client
+  process: { uid: 64123 }
+  services: [{ name: meanwhile, ports: [{ port: 7700, protocol: TCP }] }]`;
+
+beforeAll(async () => {
+  if (!can) return;
+  mesh = await Mesh.up();
+  const [key, certificate] = [file("app.key"), file("app.pem")];
+  const made = `openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=app -keyout ${key} -out ${certificate}`;
+  await runOrThrow(["sh", "-c", `${made} && chmod 644 ${key}`]);
+  const apps = await mesh.hosts.nodeProgram(
+    new URL("../programs/adopt-apps.ts", import.meta.url).pathname,
+  );
+  const all = ["node", apps, `${APPS}`, key, certificate];
+  mesh.hosts.spawn("b", all, { uid: UID.versionOne, log: "apps" });
+  const env = { REFUSES: file("refuses") };
+  mesh.hosts.spawn("b", ["node", apps, `${SHOP}`], { uid: UID.secureOne, log: "shop", env });
+  writeFileSync(file("shop.yaml"), SHOP_YAML);
+  await sh("c", 0, `ip addr add ${FAR}/32 dev eth0`);
+  await sh("b", 0, `ip route add ${ROUTE}`);
+  for (const port of [APPS, SHOP])
+    await eventually("the apps", async () => (await status("c", UID.outside, port)) === "200");
+});
+afterAll(() => mesh?.down());
+
+const adoptShop = (...words: readonly string[]) =>
+  mesh.operate("adopt", "--apply", "-f", file("shop.yaml"), ...words);
+const knowsShop = (): Promise<boolean> => mesh.vipOf("shop").then(Boolean, () => false);
+const takesShop = async (): Promise<boolean> =>
+  (await sh("b", 0, "nft -s list ruleset; iptables-save")).includes(`${SHOP}`);
+const untilPending = () =>
+  eventually("the step", async () => (await knowsShop()) && takesShop(), 20_000);
+
+/** The host, its caller and the server are as before the step. */
+async function expectUndone(): Promise<void> {
+  await eventually("the undo", async () => !(await takesShop()) && !(await knowsShop()));
+  expect(await status("a", UID.stranger, SHOP)).toBe("200");
+  expect(await mesh.meshctl("get", "workloads")).not.toContain("shop");
+  expect(await mesh.meshctl("grant", "list")).not.toContain("shop");
+}
+
+/** Returns what the command said of the failure. */
+async function sabotaged(sabotage: () => unknown, mend: () => unknown): Promise<string> {
+  const adopting = adoptShop("--watch", "8s");
+  await untilPending();
+  await sabotage();
+  const { code, stderr } = await adopting;
+  await mend();
+  expect(code).toBe(1);
+  await expectUndone();
+  return stderr;
+}
+
+test("observed hosts are meshed in steps, with no YAML written by hand", async () => {
+  const watching = (["a", "b"] as const).map((host) =>
+    mesh.adopt(host, "--observe", "--for", "8s"),
+  );
+  for (const host of ["a", "b"] as const)
+    await eventually("the watch", async () =>
+      (await sh(host, 0, "nft list ruleset")).includes(host === "a" ? "_observed_" : `${APPS + 3}`),
+    );
+  expect(await sh("a", UID.versionTwo, EVERY_PORT)).toBe("200 200 220 hi");
+  expect(await status("c", UID.outside, APPS)).toBe("200");
+  for (const { stderr } of await Promise.all(watching)) expect(stderr).toContain("server has this");
+
+  const yaml = await mesh.meshctl("adopt");
+  for (const [at, protocol] of ["HTTP", "TCP", "TLS", "UDP"].entries())
+    expect(yaml).toContain(`{ port: ${APPS + at}, protocol: ${protocol} }`);
+  expect(yaml).not.toContain("runtime"); // the agents' executable
+  expect(yaml).toContain(`1 datagram by uid ${UID.versionTwo} on a`);
+  expect((await mesh.operate("adopt", "--apply")).stderr).toContain("need your approval");
+
+  const { code, stdout, stderr } = await mesh.operate("adopt", "--apply", "--yes", "--watch", "1s");
+  expect({ code, stderr }).toMatchObject({ code: 0 });
+  const caller = `for default/uid-${UID.versionTwo} on a`;
+  expect(stdout).toContain(`port ${APPS} ${caller}: HTTP 200, as before`);
+  expect(stdout).toContain(`port ${APPS + 1} ${caller}: "220", as before`);
+  expect(stdout).toContain(`port ${APPS + 2} ${caller}: TLS certificate`);
+  expect(await sh("a", UID.versionTwo, EVERY_PORT)).toBe("200 200 220 hi");
+  expect(await status("c", UID.outside, APPS)).toBe("200");
+  expect(await status("a", UID.stranger, APPS)).toBe("403");
+  writeFileSync(file("proposal.yaml"), yaml);
+  await mesh.meshctl("diff", "-f", file("proposal.yaml"));
+  expect(await mesh.meshctl("adopt", "--apply", "--yes")).toContain("nothing to do");
+});
+
+test("an app is probed at its own address, though another program has its port at the first one", async () => {
+  const version = async () =>
+    (JSON.parse(await mesh.meshctl("status", "-o", "json")) as MeshStatus).version;
+  const before = await version();
+  await sh("b", 0, `ip addr add ${SECOND}/24 dev eth0`);
+  const apps = await mesh.hosts.nodeProgram(
+    new URL("../programs/adopt-apps.ts", import.meta.url).pathname,
+  );
+  const twins = [
+    [ADDRESS.b, UID.stranger],
+    [SECOND, UID.versionTwo],
+  ] as const;
+  for (const [BIND, uid] of twins) {
+    mesh.hosts.spawn("b", ["node", apps, `${TWIN}`], { uid, log: `twin-${uid}`, env: { BIND } });
+    const ask = `curl -s -m 5 -w '%{http_code}' http://${BIND}:${TWIN}/`;
+    await eventually("the twin", async () => (await sh("c", UID.outside, ask)) === "200");
+  }
+  await eventually(
+    "the server stores the new address",
+    async () => (await version()) > before,
+    20_000,
+  );
+  const yaml = SHOP_YAML.replaceAll("shop", "twin").replace(`${SHOP}`, `${TWIN}`);
+  writeFileSync(file("twin.yaml"), yaml.replace(`${UID.secureOne}`, `${UID.versionTwo}`));
+  const said = await mesh.meshctl("adopt", "--apply", "-f", file("twin.yaml"), "--watch", "1s");
+  expect(said).toContain(`port ${TWIN} for default/client on a: HTTP 200, as before`);
+});
+
+test("a step is undone when the app refuses its callers", async () => {
+  const said = await sabotaged(
+    () => writeFileSync(file("refuses"), ""),
+    () => rmSync(file("refuses")),
+  );
+  expect(said).toContain("for default/client on a: HTTP 200 before, HTTP 403 after");
+});
+
+test("a step is undone when the route to a caller is removed", async () => {
+  const said = await sabotaged(
+    () => sh("b", 0, `ip route del ${ROUTE}`),
+    () => sh("b", 0, `ip route add ${ROUTE}`),
+  );
+  expect(said).toContain(`the route to ${FAR}: via ${ADDRESS.c} dev eth0 before, no route after`);
+});
+
+test("a step is undone when its policy refuses a caller that was not observed", async () => {
+  const call = async () => expect(await status("c", UID.outside, SHOP)).toBe("403");
+  expect(await sabotaged(call, () => {})).toContain("the policy refused 1 calls");
+});
+
+test("a step is undone when a firewall closes the mesh's port to a caller", async () => {
+  const rule = `INPUT -s ${ADDRESS.a} -p tcp --dport 15008 -j REJECT`;
+  await sh("b", 0, `iptables -I ${rule}`);
+  const { stderr } = await adoptShop();
+  await sh("b", 0, `iptables -D ${rule}`);
+  expect(stderr).toContain("no answer (port 15008");
+  await expectUndone();
+});
+
+test("with agent and server killed, the host and its callers undo the step", async () => {
+  const adopting = adoptShop("--confirm-within", WITHIN, "--watch", "7s");
+  await untilPending();
+  // A change that comes during the step outlives the undo.
+  writeFileSync(file("other.yaml"), OTHER_YAML);
+  await mesh.meshctl("apply", "-f", file("other.yaml"), "--wait");
+  expect(await takesShop()).toBe(true);
+  await Promise.all([mesh.kill("server"), mesh.kill("b")]);
+  const isServed = async () => (await status("a", UID.client, SHOP)) === "200";
+  await eventually("calls as before", isServed, 20_000);
+  expect(await takesShop()).toBe(false);
+  expect((await mesh.vipOf("meanwhile")).vip4).toStartWith("240.240.");
+  mesh.startServer();
+  mesh.startAgent("b");
+  expect((await adopting).stderr).toContain("was undone");
+  await mesh.untilServing("b");
+  await expectUndone();
+});
+
+test("an operator undoes or confirms a step sooner, and a second one is refused", async () => {
+  const slowly = ["--confirm-within", "10m", "--watch", "5m"];
+  const first = adoptShop(...slowly);
+  await untilPending();
+  expect((await adoptShop()).stderr).toMatch(/is adopting shop on b, with up to \d+ s left/);
+  expect(await mesh.meshctl("adopt", "--undo")).toContain("shop on b: undone");
+  expect((await first).code).toBe(1);
+  await expectUndone();
+
+  const second = adoptShop(...slowly);
+  await untilPending();
+  expect(await mesh.meshctl("adopt", "--confirm")).toContain("shop on b: kept");
+  expect((await second).code).toBe(0);
+  // The kept step is on the host's disk.
+  await Promise.all([mesh.kill("server"), mesh.kill("b")]);
+  mesh.startAgent("b");
+  await mesh.untilServing("b");
+  expect(await status("c", UID.outside, SHOP, `--interface ${FAR}`)).toBe("200");
+  expect(await status("c", UID.outside, SHOP)).toBe("403");
+});

@@ -1,0 +1,68 @@
+// From what programs do to policies that let them go on, and refuse the others: `meshctl adopt` beside apps that know nothing of it.
+import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { ADDRESS, canRun, eventually, type HostName } from "../../support/hosts/hosts.ts";
+import { Mesh } from "../support/mesh.ts";
+import { UID } from "../support/ports.ts";
+
+setDefaultTimeout(60_000);
+const can = await canRun("adopt");
+const PORT = 7400;
+
+let mesh: Mesh;
+beforeAll(async () => {
+  if (!can) return;
+  mesh = await Mesh.up();
+  const app = `require("node:http").createServer((_, reply) => reply.end("here")).listen(${PORT})`;
+  mesh.hosts.spawn("b", ["node", "-e", app], { uid: UID.versionOne, log: "adopted" });
+  await eventually("the app", async () => (await call("c", UID.outside)) === "200");
+});
+afterAll(() => mesh?.down());
+
+/** Its status, and the id of the decision that refused it. */
+async function call(host: HostName, uid: number): Promise<string> {
+  const words = ["-s", "-m", "5", "-o", "/dev/null"];
+  const shown = ["-w", "%{http_code} %header{x-ironmesh-decision}"];
+  const url = `http://${ADDRESS.b}:${PORT}/`;
+  return (await mesh.hosts.run(host, ["curl", ...words, ...shown, url], { uid })).stdout.trim();
+}
+
+test.skipIf(!can)(
+  "callers that were seen are served as before, and others are refused by a policy that explain names",
+  async () => {
+    const file = (host: string): string => `${mesh.hosts.directory}/seen-${host}.json`;
+    const watching = (["a", "b"] as const).map((host) =>
+      mesh.adopt(host, "--observe", "--for", "6s", "--host", host, "--save", file(host)),
+    );
+    const tables = async (host: HostName): Promise<number> =>
+      (await mesh.hosts.run(host, ["nft", "list", "tables"], { uid: 0 })).stdout.split("_observed_")
+        .length - 1;
+    await eventually("both watch", async () => (await tables("a")) + (await tables("b")) === 2);
+    // One short call of each is enough.
+    expect([await call("a", UID.versionTwo), await call("c", UID.outside)]).toEqual(["200", "200"]);
+    for (const { code, stderr } of await Promise.all(watching))
+      expect([code, stderr]).toEqual([0, expect.stringContaining("watching")]);
+    expect([await tables("a"), await tables("b")]).toEqual([0, 0]); // nothing stays
+
+    const { stdout: yaml } = await mesh.adopt("a", file("a"), file("b"));
+    const grants = [...yaml.matchAll(/^# +meshctl (grant add .*)$/gm)].map(
+      ([, words = ""]) => words,
+    );
+    expect(grants.toSorted()).toEqual([
+      `grant add a default/uid-${UID.versionTwo}`,
+      `grant add b default/uid-${UID.versionOne}`,
+    ]);
+    for (const words of grants) await mesh.meshctl(...words.split(" "));
+    await mesh.apply(yaml);
+
+    await eventually(
+      "the caller by its name",
+      async () => (await call("a", UID.versionTwo)) === "200",
+    );
+    expect(await call("c", UID.outside)).toBe("200");
+    const [code, decision = ""] = (await call("a", UID.stranger)).split(" ");
+    expect(code).toBe("403");
+    expect(await mesh.meshctl("explain", decision)).toContain(
+      `AuthorizationPolicy default/uid-${UID.versionOne}`,
+    );
+  },
+);

@@ -1,0 +1,247 @@
+// Declaring a service changes nothing that no policy asked for: the part of test/vm/probes that needs no machines. Whoever asks an app is seen by it as
+// before. What still differs is listed in before-after.txt.
+import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
+import {
+  ADDRESS,
+  ADDRESS6,
+  canRun,
+  eventually,
+  type HostName,
+  type Hosts,
+} from "../../support/hosts/hosts.ts";
+import { KnownDifferences } from "../../support/hosts/known-differences.ts";
+import { addContainer, type Container } from "../support/container.ts";
+import { counted } from "../support/counted.ts";
+import { Mesh } from "../support/mesh.ts";
+import { UID } from "../support/ports.ts";
+
+setDefaultTimeout(60_000);
+const can = await canRun("answers before and after");
+const PORTS = { http: 7100, tcp: 7101, udp: 7102 } as const;
+/** Leads to a container. */
+const PUBLISHED = 7104;
+const SECOND = "10.79.1.22";
+/** A program of root has it: it may lead to a container, for all that the agent knows. */
+const OF_ROOT = 7105;
+/** The shop has it at the first address, another program at the second one. */
+const SHARED = 7103;
+
+const SERVICE = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: shop }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { uid: ${UID.datagrams} }
+  services:
+    - name: shop
+      ports:
+        - { port: ${PORTS.http}, protocol: HTTP }
+        - { port: ${PORTS.tcp}, protocol: TCP }
+        - { port: ${SHARED}, protocol: TCP }
+        - { port: ${PORTS.udp}, protocol: UDP }
+---
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: published }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { network: 172.17.0.0/16 }
+  services: [{ name: published, ports: [{ port: ${PUBLISHED}, protocol: HTTP }] }]
+---
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: of-root }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { user: root }
+  services: [{ name: of-root, ports: [{ port: ${OF_ROOT}, protocol: TCP }] }]`;
+
+const CALLERS: readonly (readonly [name: string, host: HostName, to: readonly string[]])[] = [
+  ["the host itself", "b", ["127.0.0.1", "::1", ADDRESS.b, ADDRESS6.b]],
+  ["a member", "a", [ADDRESS.b, ADDRESS6.b, SECOND]],
+  ["an outsider", "c", [ADDRESS.b, ADDRESS6.b, SECOND]],
+];
+const WAYS: { readonly [way in keyof typeof PORTS]: (to: string) => string } = {
+  http: (to) => `curl -s -m 5 http://${to.includes(":") ? `[${to}]` : to}:${PORTS.http}/`,
+  tcp: (to) => `exec 3<>/dev/tcp/${to}/${PORTS.tcp}; timeout 2 cat <&3`,
+  udp: (to) => `exec 3<>/dev/udp/${to}/${PORTS.udp}; echo >&3; timeout 1 head -n 1 <&3`,
+};
+
+async function ask(hosts: Hosts): Promise<Map<string, string>> {
+  const answers = new Map<string, string>();
+  for (const [name, host, addresses] of CALLERS)
+    for (const to of addresses)
+      for (const [way, script] of Object.entries(WAYS)) {
+        // The app's socket answers from the host's first address, as most do.
+        if (way === "udp" && to === SECOND) continue;
+        const { stdout } = await hosts.run(host, ["bash", "-c", script(to)], { uid: UID.outside });
+        answers.set(`${name} asks ${to} by ${way}`, stdout.trim());
+      }
+  for (const [name, host] of CALLERS)
+    for (const [to, port, whose] of [
+      [ADDRESS.b, SHARED, "two programs"],
+      [SECOND, SHARED, "two programs"],
+      [ADDRESS.b, OF_ROOT, "root"],
+      [ADDRESS6.b, OF_ROOT, "root"],
+    ] as const) {
+      const { stdout } = await hosts.run(host, ["bash", "-c", hear(to, port)], {
+        uid: UID.outside,
+      });
+      answers.set(`${name} asks ${to} by a port of ${whose}`, stdout.trim());
+    }
+  await askOfContainers(hosts, answers);
+  return answers;
+}
+
+const hear = (to: string, port: number): string =>
+  `exec 3<>/dev/tcp/${to}/${port}; timeout 2 cat <&3`;
+
+async function askOfContainers(hosts: Hosts, answers: Map<string, string>): Promise<void> {
+  const ofRoot = await container.exec("bash", "-c", hear(ADDRESS.b, OF_ROOT));
+  answers.set("a container asks a port of root", ofRoot.trim());
+  for (const to of ["172.17.0.1", ADDRESS.b])
+    for (const way of ["http", "tcp"] as const)
+      answers.set(
+        `a container asks ${to} by ${way}`,
+        (await container.exec("bash", "-c", WAYS[way](to))).trim(),
+      );
+  for (const [name, host] of CALLERS) {
+    const command = ["curl", "-s", "-m", "5", `http://${ADDRESS.b}:${PUBLISHED}/`];
+    const { stdout } = await hosts.run(host, command, { uid: UID.outside });
+    answers.set(`${name} asks a container's port`, stdout.trim());
+  }
+}
+
+let mesh: Mesh;
+let container: Container;
+let before: ReadonlyMap<string, string>;
+
+beforeAll(async () => {
+  if (!can) return;
+  mesh = await Mesh.up([], [], ["--advertise", ADDRESS6.c], undefined, async (hosts) => {
+    await runOrThrow([
+      "ip",
+      "-n",
+      hosts.namespaceOf("b"),
+      "addr",
+      "add",
+      `${SECOND}/24`,
+      "dev",
+      "eth0",
+    ]);
+    container = await addContainer(hosts, "b");
+    await container.publish(PUBLISHED);
+    const app = await hosts.nodeProgram(
+      new URL("../programs/callers-app.ts", import.meta.url).pathname,
+    );
+    const command = ["node", app, ...Object.values(PORTS).map(String)];
+    hosts.spawn("b", command, { uid: UID.datagrams, log: "callers-app" });
+    for (const [uid, address] of [
+      [UID.datagrams, ADDRESS.b],
+      [UID.backend, SECOND],
+    ] as const) {
+      const answer = `require("node:net").createServer((socket) => socket.on("error", () => {}).end("${address}")).listen(${SHARED}, "${address}")`;
+      hosts.spawn("b", ["node", "-e", answer], { uid, log: `at-${address}` });
+    }
+    const sayCaller = `require("node:net").createServer((socket) => socket.on("error", () => {}).end(socket.remoteAddress)).listen(${OF_ROOT})`;
+    hosts.spawn("b", ["node", "-e", sayCaller], { uid: 0, log: "of-root" });
+    await eventually("the app answers", async () => {
+      const asked = await hosts.run("b", ["bash", "-c", WAYS.http("127.0.0.1")], { uid: 0 });
+      return asked.code === 0;
+    });
+    before = await ask(hosts);
+  });
+  await mesh.apply(SERVICE);
+});
+afterAll(async () => {
+  await container?.remove();
+  await mesh?.down();
+});
+
+describe.skipIf(!can)("before and after a service is declared", () => {
+  test("an app sees the same callers, but for what is listed", async () => {
+    expect([...before].filter(([, answer]) => answer === "")).toEqual([]);
+    const path = new URL("./before-after.txt", import.meta.url).pathname;
+    const differences = async () => {
+      const after = await ask(mesh.hosts);
+      const lines = [...before].flatMap(([asked, was]) =>
+        after.get(asked) === was ? [] : [`${asked}: ${was} -> ${after.get(asked) || "nothing"}`],
+      );
+      return new KnownDifferences(path).at("declared", lines);
+    };
+    // Until the hosts have shown all their addresses.
+    let last = await differences();
+    await eventually("the same callers", async () => {
+      last = await differences();
+      return Bun.deepEquals(last.found, last.known);
+    }).catch(() => undefined);
+    expect(last.found).toEqual(last.known);
+  });
+
+  test("a program that chose its address is seen by it", async () => {
+    const chosen = "10.79.1.21";
+    await runOrThrow([
+      ...["ip", "-n", mesh.hosts.namespaceOf("a")],
+      ...["addr", "add", `${chosen}/24`, "dev", "eth0"],
+    ]);
+    const ask = ["curl", "-s", "-m", "5", "--interface", chosen];
+    const to = `telnet://${ADDRESS.b}:${PORTS.tcp}`;
+    const say = `const socket = require("dgram").createSocket("udp4");
+      socket.on("message", (text) => process.exit(process.stdout.write(text) ? 0 : 1));
+      socket.bind(0, "${chosen}", () => socket.send("x", ${PORTS.udp}, "${ADDRESS.b}"));`;
+    for (const command of [
+      [...ask, to],
+      ["timeout", "5", "node", "-e", say],
+    ]) {
+      const { stdout } = await mesh.hosts.run("a", command, { uid: UID.outside });
+      expect(stdout.trim()).toBe(chosen);
+    }
+    const opened = "istio_tcp_connections_opened_total";
+    await counted(1, () => mesh.metric("b", opened, "mutual_tls", "shop"));
+  });
+
+  test("an app's connections do not run out with its host's local ports, and its end is its callers' end", async () => {
+    const range = (ports: string) =>
+      mesh.hosts.run("b", ["sysctl", "-qw", `net.ipv4.ip_local_port_range=${ports}`], { uid: 0 });
+    await range("50000 50199");
+    const outside = await mesh.remote("c", UID.outside);
+    const answered = await outside.run(
+      async (kit, host, port) => {
+        let count = 0;
+        for (let turn = 0; turn < 50; turn++) {
+          const texts = Array.from({ length: 20 }, () => kit.converse({ host, port, send: "" }));
+          for (const { text } of await Promise.all(texts)) if (text !== "") count++;
+        }
+        return count;
+      },
+      ADDRESS.b,
+      PORTS.tcp,
+    );
+    await range("32768 60999");
+    expect(answered).toBe(1_000);
+  });
+
+  test("where the host cannot show callers, apps see an address that nobody trusts, and the host says so", async () => {
+    const accept = (is: 0 | 1) =>
+      mesh.hosts.run("b", ["sysctl", "-qw", `net.ipv4.tcp_fwmark_accept=${is}`], { uid: 0 });
+    const asked = async (to: string) => {
+      const { stdout } = await mesh.hosts.run("c", ["bash", "-c", WAYS.tcp(to)], { uid: 0 });
+      return stdout.trim();
+    };
+    const reserved = "240.240.255.254";
+    // This host lets its agent write sysctls, so a new version sets it again.
+    await eventually("the reserved addresses", async () => {
+      await accept(0);
+      const seen = [await asked(ADDRESS.b), await asked(ADDRESS6.b)];
+      const { stdout } = await mesh.check("b");
+      return seen.join() === `${reserved},2001:2::fffe` && stdout.includes(`apps see ${reserved}`);
+    });
+    await accept(1);
+    await eventually("the caller", async () => (await asked(ADDRESS.b)) === ADDRESS.c);
+  });
+});

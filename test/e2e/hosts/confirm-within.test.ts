@@ -1,0 +1,68 @@
+// `meshctl redirect apply --confirm-within`: the dead-man's switch of one host. test/vm/adopt.test.ts has its systemd units and a real reboot.
+import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
+import type { MeshStatus } from "../../../agent/api/operator/operator-api.ts";
+import { fullTierTest } from "../../support/base/full-tier.ts";
+import { canRun, eventually } from "../../support/hosts/hosts.ts";
+import { Mesh } from "../support/mesh.ts";
+
+setDefaultTimeout(120_000);
+const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("confirm-within"));
+const test = fullTierTest(can);
+/** A loaded machine needs longer to start the watchdog and to apply the rules. */
+const WITHIN = `${4 + Number(process.env["IRONMESH_PATIENCE"] ?? 1) * 2}s`;
+
+let mesh: Mesh;
+beforeAll(async () => {
+  if (can) mesh = await Mesh.up();
+});
+afterAll(() => mesh?.down());
+
+async function rules(): Promise<string> {
+  const both = ["sh", "-c", "nft -s list ruleset; iptables-save"];
+  return (await mesh.hosts.run("a", both, { uid: 0 })).stdout;
+}
+const hasRules = async (): Promise<boolean> => /mesh endpoints/.test(await rules());
+const takesAll = async (): Promise<boolean> => /all: every connection/.test(await rules());
+
+test("an unconfirmed apply is undone, and no agent or version repeats it", async () => {
+  await mesh.redirect("a", "remove");
+  const applied = await mesh.redirect("a", "apply", "--confirm-within", WITHIN);
+  expect(applied.stdout + applied.stderr).toContain("this host removes all rules of the mesh");
+  expect(await hasRules()).toBe(true);
+  await mesh.kill("a");
+  await eventually("the undo", async () => !(await hasRules()), 15_000);
+  expect(await mesh.redirect("a", "confirm")).toMatchObject({
+    code: 1,
+    stderr: expect.stringContaining("already undone"),
+  });
+
+  mesh.startAgent("a");
+  await eventually("the agent", async () => (await mesh.status("a"))?.server.isConnected);
+  await mesh.meshctl("grant", "add", "a", "default/other");
+  const { version } = JSON.parse(await mesh.meshctl("status", "-o", "json")) as MeshStatus;
+  await eventually("the version", async () => ((await mesh.status("a"))?.version ?? 0) >= version);
+  expect((await mesh.redirect("a", "apply", "--boot")).stdout).toContain("was undone");
+  expect((await mesh.status("a"))?.redirect.problem).toContain("was undone");
+  expect(await hasRules()).toBe(false);
+});
+
+test("a confirmed apply stays, and a second one waits for the first", async () => {
+  expect((await mesh.redirect("a", "apply", "--confirm-within=60s")).code).toBe(0);
+  expect((await mesh.redirect("a", "apply", "--confirm-within=60s")).stderr).toMatch(/\d+ s left/);
+  expect((await mesh.redirect("a", "confirm")).stdout).toContain("the change stays");
+  expect((await mesh.redirect("a", "undo")).code).toBe(1);
+  await mesh.untilServing("a");
+  expect((await mesh.curl("http://web/")).code).toBe("200");
+});
+
+test("an undo restores the former rules, not an empty host", async () => {
+  await mesh.kill("a");
+  const applied = await mesh.redirect("a", "apply", "--mode", "all", "--confirm-within", "60s");
+  expect(applied.stdout + applied.stderr).toContain("restores the former rules");
+  expect(await takesAll()).toBe(true);
+  expect((await mesh.redirect("a", "undo")).code).toBe(0);
+  expect((await mesh.redirect("a", "status")).code).toBe(0);
+  // The operator may have written the option into the agent's file, which the next boot reads.
+  expect((await mesh.redirect("a", "apply", "--boot", "--mode", "all")).code).toBe(0);
+  expect([await hasRules(), await takesAll()]).toEqual([true, false]);
+});

@@ -1,0 +1,274 @@
+// Containers on hosts of the mesh: a bridge with a network of its own behind it, and its runtime's rules.
+import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
+import { addContainer, type Container } from "../support/container.ts";
+import { talk } from "../support/echo-client.ts";
+import { Mesh } from "../support/mesh.ts";
+import { BACKEND, NOBODY, UID } from "../support/ports.ts";
+
+setDefaultTimeout(60_000);
+const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("containers"));
+const GATEWAY = "172.17.0.1";
+const SHOP = 7100;
+const PUBLISHED = 7200;
+const SYSLOG = 5140;
+const PUBLISHED_DATAGRAMS = 7201;
+const HOST = "spiffe://mesh.local/ns/ironmesh-system/sa/host.a";
+
+const shop = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: shop, labels: { app: shop } }
+spec:
+  hosts: [a]
+  serviceAccount: client
+  process: { uid: ${UID.datagrams} }
+  services: [{ name: shop, ports: [{ port: ${SHOP}, protocol: HTTP }] }]
+---
+apiVersion: security.istio.io/v1
+kind: PeerAuthentication
+metadata: { name: shop }
+spec:
+  selector: { matchLabels: { app: shop } }
+  mtls: { mode: STRICT }`;
+
+const published = (protocol: string): string => `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: published }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { network: 172.17.0.0/16 }
+  services: [{ name: published, ports: [{ port: ${PUBLISHED}, protocol: ${protocol} }] }]`;
+
+const datagrams = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: logs }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { uid: ${UID.datagrams} }
+  services: [{ name: logs, ports: [{ port: 514, targetPort: ${SYSLOG}, protocol: UDP }] }]`;
+
+const publishedDatagrams = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: published-datagrams }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { network: 172.18.0.0/16 }
+  services: [{ name: published-datagrams, ports: [{ port: ${PUBLISHED_DATAGRAMS}, protocol: UDP }] }]`;
+
+const jobs = (address: string): string => `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: jobs }
+spec:
+  hosts: [a]
+  serviceAccount: client
+  process: { network: ${address} }`;
+
+for (const backend of can ? ["iptables", "nft"] : [])
+  describe(`containers, by ${backend}`, () => {
+    let mesh: Mesh;
+    let container: Container;
+    const identityAtB = async (path: string) =>
+      (await mesh.accessOf("b", path)).downstream_peer_identity;
+
+    beforeAll(async () => {
+      mesh = await Mesh.up([], ["--redirect", backend], [], undefined, async (hosts) => {
+        container = await addContainer(hosts, "a");
+        // With it, mesh names do not resolve in containers where the redirect is made by iptables (docs/containers.md).
+        const filter = "net.bridge.bridge-nf-call-iptables=0";
+        if (backend === "iptables")
+          await hosts.run("a", ["sysctl", "-qew", filter], { uid: 0, capabilities: ["net_admin"] });
+        const app = await hosts.nodeProgram(
+          new URL("../programs/callers-app.ts", import.meta.url).pathname,
+        );
+        const command = ["node", app, ...[SHOP, SHOP + 1, SHOP + 2].map(String)];
+        hosts.spawn("a", command, { uid: UID.datagrams, log: "callers-app" });
+      });
+      await mesh.apply(shop);
+    });
+    afterAll(async () => {
+      await container?.remove();
+      await mesh?.down();
+    });
+
+    test("a container of no workload calls as its host, by name and by address", async () => {
+      expect(await container.curl("http://web/status/201?named")).toBe("status 201\n");
+      expect(await identityAtB("/status/201?named")).toBe(HOST);
+      const byAddress = `http://${ADDRESS.b}:${BACKEND.http}/status/201?address`;
+      expect(await container.curl(byAddress)).toBe("status 201\n");
+      expect(await identityAtB("/status/201?address")).toBe(HOST);
+    });
+
+    test("it calls the host's own services, at whichever address", async () => {
+      for (const address of [GATEWAY, ADDRESS.a])
+        expect(await container.curl(`http://${address}:${SHOP}/`)).toStartWith(
+          `${container.address}, host ${address}`,
+        );
+      expect(await container.curl(`http://shop:${SHOP}/`)).toContain("host shop");
+    });
+
+    test("a Workload gives it another identity", async () => {
+      await mesh.apply(jobs(container.address));
+      expect(await container.curl("http://web/status/201?jobs")).toBe("status 201\n");
+      expect(await identityAtB("/status/201?jobs")).toBe(
+        "spiffe://mesh.local/ns/default/sa/client",
+      );
+    });
+
+    test("its connect() fails while no server listens", async () => {
+      const remote = await container.remote();
+      for (const [host, port] of [
+        ["web", 82],
+        [ADDRESS.b, NOBODY],
+      ] as const) {
+        const { how, ms } = await remote.run(
+          (kit, to, at) => kit.converse({ host: to, port: at }),
+          host,
+          port,
+        );
+        expect([host, how]).toEqual([host, "refused"]);
+        expect(ms).toBeLessThan(1_000);
+      }
+      expect(await talk(remote, { host: "raw", port: 9000 }, "up", "hello")).toBe("hello");
+    });
+
+    test("its connections go on when conntrack forgets them, whichever end speaks first", async () => {
+      const remote = await container.remote();
+      const flush = () => mesh.hosts.run("a", ["conntrack", "-F"], { uid: 0 });
+      for (const to of [
+        { host: "raw", port: 9000 },
+        { host: ADDRESS.b, port: BACKEND.echo },
+      ]) {
+        expect(await talk(remote, to, to.host, "one")).toBe("one");
+        await flush();
+        expect(await talk(remote, to, to.host, "two")).toBe("two");
+        const answered = talk(remote, to, to.host, "three");
+        await flush();
+        expect(await answered).toBe("three");
+      }
+    });
+
+    test("so do two from one port, also after one of them has ended, and no byte passes the agent", async () => {
+      const remote = await container.remote();
+      const onB = (...command: readonly string[]) => mesh.hosts.run("b", command, { uid: 0 });
+      const count = `table inet probe { chain in { type filter hook prerouting priority -300; iifname != "lo" tcp dport { ${BACKEND.echo}, ${BACKEND.http} } counter; }; }`;
+      expect((await onB("nft", count)).stderr).toBe("");
+      const flush = () => mesh.hosts.run("a", ["conntrack", "-F"], { uid: 0 });
+      const from = 40_000;
+      const [first, second] = [
+        { host: ADDRESS.b, port: BACKEND.echo, from },
+        { host: ADDRESS.b, port: BACKEND.http, from },
+      ] as const;
+      const ask = "GET /status/201 HTTP/1.1\r\nhost: web\r\n\r\n";
+      const isServed = expect.stringContaining("HTTP/1.1 201");
+      expect(await talk(remote, first, "first", "one")).toBe("one");
+      expect(await talk(remote, second, "second", ask)).toEqual(isServed);
+      await flush();
+      expect(
+        await Promise.all([
+          talk(remote, second, "second", ask),
+          talk(remote, first, "first", "two"),
+        ]),
+      ).toEqual([isServed, "two"]);
+      await remote.run((kit) => void kit.sockets.get("first")?.destroy());
+      await flush();
+      expect(await talk(remote, second, "second", ask)).toEqual(isServed);
+      expect((await onB("nft", "list", "table", "inet", "probe")).stdout).toContain("packets 0 ");
+      await onB("nft", "delete", "table", "inet", "probe");
+    });
+
+    test("so do those that are older than the redirect", async () => {
+      const remote = await container.remote();
+      const to = { host: ADDRESS.b, port: BACKEND.echo };
+      await mesh.kill("a");
+      await mesh.redirect("a", "remove");
+      expect(await talk(remote, to, "older", "before")).toBe("before");
+      mesh.startAgent("a");
+      await mesh.untilServing("a");
+      await mesh.hosts.run("a", ["conntrack", "-F"], { uid: 0 });
+      expect(await talk(remote, to, "older", "after")).toBe("after");
+    });
+
+    if (backend === "nft")
+      test("its datagrams reach declared ports, by name and by address", async () => {
+        const app = await mesh.remote("b", UID.datagrams);
+        await app.run((kit, port) => kit.echoDatagrams(port), SYSLOG);
+        await mesh.apply(datagrams);
+        const remote = await container.remote();
+        const vip = await eventually("the address of logs", async () => {
+          const answer = await remote.run((kit, server) => kit.query(server, "logs"), ADDRESS.c);
+          return answer.startsWith("240.") && answer;
+        });
+        for (const [host, port] of [
+          [vip, 514],
+          [ADDRESS.b, SYSLOG],
+        ] as const)
+          expect(
+            await remote.run(
+              (kit, to, at) => kit.datagrams({ host: to, port: at, sizes: [64, 1_400] }),
+              host,
+              port,
+            ),
+          ).toEqual([64, 1_400]);
+        const from = 'source_principal="spiffe://mesh.local/ns/default/sa/client"';
+        expect(await mesh.metric("b", "ironmesh_udp_received_datagrams_total", from)).toBe(4);
+      });
+
+    test("a published port of datagrams answers the same callers, before and after it is declared", async () => {
+      const server = await addContainer(mesh.hosts, "b", 1);
+      await server.publishDatagrams(PUBLISHED_DATAGRAMS);
+      const ask = async (): Promise<readonly string[]> => {
+        const script = `exec 3<>/dev/udp/${ADDRESS.b}/${PUBLISHED_DATAGRAMS}; echo hello >&3; timeout 1 head -c 9 <&3`;
+        const asked = (["a", "b", "c"] as const).map((host) =>
+          mesh.hosts.run(host, ["bash", "-c", script], { uid: UID.outside }),
+        );
+        return (await Promise.all(asked)).map(({ stdout }) => stdout.trim());
+      };
+      const before = [ADDRESS.a, ADDRESS.b, ADDRESS.c];
+      // A bridge takes a moment to forward.
+      await eventually("all are answered", async () => (await ask()).join() === before.join());
+      await mesh.apply(publishedDatagrams);
+      expect(await ask()).toEqual(before);
+      await server.remove();
+    });
+
+    test("a published port answers the same callers, before and after it is declared", async () => {
+      const server = await addContainer(mesh.hosts, "b");
+      await server.publish(PUBLISHED);
+      const ask = async (): Promise<readonly string[]> => {
+        const url = `http://${ADDRESS.b}:${PUBLISHED}/`;
+        const curl = ["curl", "-s", "-m", "5", url];
+        const asked = (["a", "b", "c"] as const).map((host) =>
+          mesh.hosts.run(host, curl, { uid: UID.outside }),
+        );
+        return (await Promise.all(asked)).map(({ stdout }) => stdout.trim());
+      };
+      const before = await ask();
+      expect(before).toEqual([ADDRESS.a, ADDRESS.b, ADDRESS.c]);
+      for (const protocol of ["HTTP", "TCP"]) {
+        await mesh.apply(published(protocol));
+        expect([protocol, await ask()]).toEqual([protocol, before]);
+        expect(await container.curl(`http://published:${PUBLISHED}/`)).toBe(`${ADDRESS.a}\n`);
+        // By the bridge that both are on.
+        expect(await server.curl(`http://${GATEWAY}:${PUBLISHED}/`)).toBe(`${GATEWAY}\n`);
+      }
+      await server.remove();
+    });
+
+    test("a bridge that comes later is found", async () => {
+      const later = await addContainer(mesh.hosts, "a", 1);
+      await eventually("its calls are taken", async () => {
+        const body = await later.curl("http://web/status/201?later").catch(() => "");
+        return body === "status 201\n";
+      });
+      expect(await identityAtB("/status/201?later")).toBe(HOST);
+      await later.remove();
+    });
+  });

@@ -1,0 +1,212 @@
+// Other programs change hosts under a running agent. Meanwhile no request bypasses a policy, and the callers that a policy allows wait a second at most.
+import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { writeFileSync } from "node:fs";
+import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
+import type { Remote } from "../../support/hosts/remote.ts";
+import { talk as talkTo } from "../support/echo-client.ts";
+import { WALL_PORTS, Wall } from "../support/port-access.ts";
+import { BACKEND, UID } from "../support/ports.ts";
+
+setDefaultTimeout(60_000);
+const isFull = process.env["IRONMESH_TIER"] === "full";
+const can = isFull && (await canRun("repairs"));
+
+const eachFamily = (script: string): string =>
+  ["iptables", "ip6tables"].map((program) => script.replaceAll("IPTABLES", program)).join("; ");
+const EMPTY = "*nat\\nCOMMIT\\n*mangle\\nCOMMIT\\n*filter\\nCOMMIT\\n";
+
+/** What these programs do to the kernel. */
+const CHANGES: Readonly<Record<string, string>> = {
+  "nft flush ruleset": "nft flush ruleset",
+  "a tool that makes tables dormant": `
+    for t in $(nft list tables | grep -E 'inet ironmesh(_guard_copy)?$' | cut -d' ' -f3); do nft "add table inet $t { flags dormant; }"; done`,
+  "iptables-restore of a saved file": eachFamily(`printf '${EMPTY}' | IPTABLES-restore`),
+  "a firewall that empties all tables, twice": eachFamily(
+    "for t in nat mangle filter; do IPTABLES -t $t -F; IPTABLES -t $t -X; done; sleep 0.3; for t in nat mangle filter; do IPTABLES -t $t -F; done",
+  ),
+  "50 containers that restart": `
+    for i in $(seq 50); do
+      iptables -t nat -N C$i; iptables -t nat -A C$i -p tcp --dport $((30000 + i)) -j RETURN
+      ip link add c$i type veth peer name d$i; ip link set c$i up; ip link del c$i
+      iptables -t nat -F C$i; iptables -t nat -X C$i
+    done`,
+  "wg-quick up, for a tunnel that takes all traffic": `
+    ip link add tunnel type dummy; ip link set tunnel up
+    for f in -4 -6; do
+      ip $f route add default dev tunnel table 51820
+      ip $f rule add not fwmark 51820 table 51820
+      ip $f rule add table main suppress_prefixlength 0
+    done`,
+  "networkctl reconfigure": `
+    for f in -4 -6; do
+      ip $f rule | grep -v -e 'lookup local' -e 'lookup main' -e 'lookup default' | cut -d: -f1 | while read -r p; do ip $f rule del pref $p; done
+    done`,
+  "ip route flush proto 143":
+    "ip route flush table all proto 143; ip -6 route flush table all proto 143",
+  "loopback that goes down and up": "ip link set lo down; ip link set lo up",
+  "conntrack -F": "conntrack -F",
+  "ipset flush": "ipset flush",
+};
+
+for (const backend of can ? (["iptables", "nft"] as const) : [])
+  describe(`other programs change a host whose redirect is made by ${backend}`, () => {
+    let wall: Wall;
+    let client: Remote;
+    beforeAll(async () => {
+      wall = await Wall.up(backend);
+      client = await wall.mesh.remote("a", UID.client);
+    });
+    afterAll(() => wall?.down());
+
+    /** Calls again and again, each time by a new connection; returns the longest time without an answer. Calls do not wait for each other: a lost
+     *  packet, which TCP repeats after a second, delays one of them. */
+    const longestGap = (port: number, forMs: number): Promise<number> =>
+      client.run(
+        async (kit, host, number, durationMs) => {
+          const startMs = performance.now();
+          let answeredMs = startMs;
+          let longestMs = 0;
+          for (let i = 0; performance.now() - startMs < durationMs; i++) {
+            const send = `GET /word-client-http-${i}. HTTP/1.1\r\nhost: vault\r\nconnection: close\r\n\r\n`;
+            void kit.converse({ host, port: number, send, until: "heard" }).then(({ how }) => {
+              if (how !== "enough") return;
+              longestMs = Math.max(longestMs, performance.now() - answeredMs);
+              answeredMs = performance.now();
+            });
+            await kit.sleep(50);
+          }
+          return Math.max(longestMs, performance.now() - answeredMs);
+        },
+        ADDRESS.b,
+        port,
+        forMs,
+      );
+
+    const talk = (connection: string, text: string): Promise<string> =>
+      talkTo(client, { host: ADDRESS.b, port: BACKEND.echo }, connection, text);
+
+    /** Others try all the time; returns what of it the app heard. */
+    const heardOfStrangers = async (until: Promise<unknown>): Promise<readonly string[]> => {
+      let isOver = false;
+      void until.then(() => {
+        isOver = true;
+      });
+      const attempts = () =>
+        (["stranger", "neighbour", "guest"] as const).flatMap((caller) =>
+          (["http", "tcp", "udp"] as const).flatMap((port) => wall.attemptsOf(caller, port)),
+        );
+      for (let left = attempts(); !isOver; left = left.length > 1 ? left.slice(1) : attempts())
+        if (left[0] !== undefined) await wall.try(left[0]);
+      return (await wall.heard()).filter((word) => !word.startsWith("word-client-"));
+    };
+
+    for (const host of ["a", "b"] as const)
+      for (const [what, script] of Object.entries(CHANGES))
+        test(`${what}, on ${host === "a" ? "the caller's" : "the app's"} host`, async () => {
+          const calls = longestGap(WALL_PORTS.http, 3_000);
+          const heard = heardOfStrangers(calls);
+          const changed = await wall.mesh.hosts.run(host, ["sh", "-c", script], { uid: 0 });
+          const gap = await calls;
+          expect(changed).toMatchObject({ code: 0 });
+          expect(await heard).toEqual([]);
+          expect(gap).toBeLessThan(1_000);
+          await eventually("everything is as planned", async () =>
+            (await wall.mesh.redirect(host, "status")).stdout.includes("as planned"),
+          );
+        });
+
+    test("connections that conntrack forgot go on, whichever end speaks first, and no byte passes the agent", async () => {
+      const port = BACKEND.echo;
+      const count = `table inet probe { chain in { type filter hook prerouting priority -300; iifname != "lo" tcp dport ${port} counter; }; }`;
+      const onB = (...command: readonly string[]) => wall.mesh.hosts.run("b", command, { uid: 0 });
+      expect((await onB("nft", count)).stderr).toBe("");
+      expect(await talk("idle", "one")).toBe("one");
+      await wall.mesh.hosts.run("a", ["conntrack", "-F"], { uid: 0 });
+      const fromMs = performance.now();
+      expect(await talk("idle", "two")).toBe("two");
+      expect(performance.now() - fromMs).toBeLessThan(1_000);
+      // The answer finds its way back alone: what asked for it had passed before.
+      const answered = talk("idle", "three");
+      await wall.mesh.hosts.run("a", ["conntrack", "-F"], { uid: 0 });
+      expect(await answered).toBe("three");
+      expect((await onB("nft", "list", "table", "inet", "probe")).stdout).toContain("packets 0 ");
+      await onB("nft", "delete", "table", "inet", "probe");
+    });
+
+    test("so do connections that have one port, as those to different places may", async () => {
+      const from = 40_000;
+      const places = [BACKEND.http, BACKEND.echo].map((port) => ({ host: ADDRESS.b, port, from }));
+      const ask = "GET / HTTP/1.1\r\nhost: backend\r\n\r\n";
+      const answers = async () =>
+        (await Promise.all(places.map((to) => talkTo(client, to, `twin ${to.port}`, ask)))).map(
+          (answer) => /^(?:HTTP\/1\.1|GET)(?= )/.exec(answer)?.[0] ?? answer,
+        );
+      expect(await answers()).toEqual(["HTTP/1.1", "GET"]);
+      await wall.mesh.hosts.run("a", ["conntrack", "-F"], { uid: 0 });
+      expect(await answers()).toEqual(["HTTP/1.1", "GET"]);
+    });
+
+    test("a caller that writes long after the agent closed its connection is reset, and sends no plaintext", async () => {
+      const onA = async (command: string) =>
+        (await wall.mesh.hosts.run("a", ["sh", "-c", command], { uid: 0 })).stdout;
+      const timeouts = (seconds: number) =>
+        onA(
+          `sysctl -w net.ipv4.tcp_fin_timeout=${seconds} net.netfilter.nf_conntrack_tcp_timeout_close_wait=${seconds}`,
+        );
+      await timeouts(1);
+      const from = await client.run(
+        (kit, host, port) =>
+          new Promise<number | undefined>((resolve) => {
+            const socket = kit.connect({ host, port, allowHalfOpen: true }).resume();
+            kit.sockets.set("pooled", socket);
+            socket.on("error", () => {}).on("end", () => resolve(socket.localPort));
+            socket.write("GET /word-client-http-1. HTTP/1.0\r\nhost: vault\r\n\r\n");
+          }),
+        ADDRESS.b,
+        WALL_PORTS.http,
+      );
+      const left = `ss -Htna dport = :${from}; conntrack -L -p tcp --sport ${from}`;
+      await eventually("the agent's end and the entry expire", async () => !(await onA(left)));
+      await timeouts(60);
+      // Host c sees every packet between the two others.
+      const counter = `table bridge wire { chain crossing { type filter hook forward priority 0; tcp sport ${from} tcp flags & psh != 0 counter; }; }`;
+      const onC = (command: string) => wall.mesh.hosts.run("c", ["nft", command], { uid: 0 });
+      expect((await onC(counter)).stderr).toBe("");
+      await client.run((kit) => void kit.sockets.get("pooled")?.write("a secret"));
+      await eventually("the reset", async () => !(await onA(`ss -Htna sport = :${from}`)));
+      expect((await onC("list table bridge wire")).stdout).toContain("counter packets 0 ");
+    });
+
+    test("a plaintext connection that is older than the agent, and than conntrack, goes on", async () => {
+      const onA = (command: string) => wall.mesh.hosts.run("a", ["sh", "-c", command], { uid: 0 });
+      await wall.mesh.kill("a");
+      expect((await wall.mesh.redirect("a", "remove")).stderr).toBe("");
+      await onA("conntrack -F");
+      expect(await talk("older", "before")).toBe("before");
+      wall.mesh.startAgent("a");
+      await wall.mesh.untilServing("a");
+      expect(await talk("older", "after")).toBe("after");
+      await onA("conntrack -F");
+      expect(await talk("older", "later")).toBe("later");
+    });
+
+    test("names of the mesh resolve within a second after resolv.conf names another resolver", async () => {
+      const resolver = "10.79.1.53";
+      await wall.mesh.hosts.run("c", ["ip", "addr", "add", `${resolver}/24`, "dev", "eth0"], {
+        uid: 0,
+      });
+      await wall.mesh.world.run((kit, address) => kit.serveNames(address, "192.0.2.54"), resolver);
+      const resolve = (name: string): Promise<string> =>
+        client.run((kit, ...question) => kit.query(...question), resolver, name, undefined, 300);
+      expect(await resolve("vault")).toBe("none");
+      const file = `/etc/netns/${wall.mesh.hosts.namespaceOf("a")}/resolv.conf`;
+      writeFileSync(file, "");
+      writeFileSync(file, `nameserver ${resolver}\n`);
+      const fromMs = performance.now();
+      await eventually("the mesh's answer", async () =>
+        (await resolve("vault")).startsWith("240."),
+      );
+      expect(performance.now() - fromMs).toBeLessThan(1_000);
+      expect(await resolve("www.example.org")).toBe("192.0.2.54");
+    });
+  });

@@ -1,0 +1,116 @@
+// A host whose clock is ten minutes off, by real agents: one process gets another wall clock (test/support/hosts/wrong-clock.c).
+
+import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { spawnSync } from "node:child_process";
+import { writeFileSync } from "node:fs";
+import type { HostStatus, MeshStatus } from "../../../agent/api/operator/operator-api.ts";
+import { canRun, eventually } from "../../support/hosts/hosts.ts";
+import { Mesh } from "../support/mesh.ts";
+import { BACKEND, UID } from "../support/ports.ts";
+import { RESOURCES } from "../support/resources.ts";
+
+setDefaultTimeout(120_000);
+const isFull = process.env["IRONMESH_TIER"] === "full";
+const hasCompiler = spawnSync("cc", ["--version"]).status === 0;
+if (isFull && !hasCompiler) {
+  if (process.env["CI"] !== undefined) throw new Error("clocks of hosts: needs cc");
+  console.error("SKIPPED clocks of hosts: needs cc");
+}
+const can = isFull && hasCompiler && (await canRun("clocks of hosts"));
+let mesh: Mesh;
+/** Seconds that b's clock is ahead. */
+let setClock: (seconds: number) => void;
+
+/** `twin` is served on both hosts. */
+const TWINS = `${RESOURCES.replace(
+  "    - name: limited\n",
+  `    - name: twin
+      ports: [{ port: 80, targetPort: ${BACKEND.http}, protocol: HTTP }]
+    - name: limited\n`,
+)}
+---
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: twin-a, labels: { app: twin-a } }
+spec:
+  hosts: [a]
+  serviceAccount: client
+  process: { uid: ${UID.backend} }
+  services:
+    - name: twin
+      ports: [{ port: 80, targetPort: ${BACKEND.http}, protocol: HTTP }]
+`;
+
+beforeAll(async () => {
+  if (!can) return;
+  mesh = await Mesh.up();
+  const { hosts } = mesh;
+  const app = await hosts.nodeProgram(new URL("../programs/backend.ts", import.meta.url).pathname);
+  hosts.spawn("a", ["node", app], { uid: UID.backend, log: "twin-a" });
+  await mesh.apply(TWINS);
+  const source = new URL("../../support/hosts/wrong-clock.c", import.meta.url).pathname;
+  const library = `${hosts.directory}/wrong-clock.so`;
+  const compiled = spawnSync("cc", ["-shared", "-fPIC", "-O1", "-o", library, source, "-ldl"]);
+  if (compiled.status !== 0) throw new Error(compiled.stderr.toString());
+  const file = `${hosts.directory}/clock-b`;
+  setClock = (seconds) => {
+    const bytes = new BigInt64Array([BigInt(seconds)]);
+    writeFileSync(file, new Uint8Array(bytes.buffer), { flag: "r+" });
+  };
+  writeFileSync(file, new Uint8Array(8), { mode: 0o644 });
+  await mesh.kill("b");
+  mesh.startAgent("b", { LD_PRELOAD: library, WRONG_CLOCK: file });
+  await mesh.untilServing("b");
+});
+afterAll(() => mesh?.down());
+
+const hostB = async (): Promise<HostStatus | undefined> =>
+  (JSON.parse(await mesh.meshctl("status", "-o", "json")) as MeshStatus).hosts.find(
+    ({ name }) => name === "b",
+  );
+
+/** How often each status came, on connections of their own, and how many of them b served. */
+async function calls(count: number) {
+  const codes: Record<string, number> = {};
+  // Resolved once: a name that a busy agent answers too late is not what this is about.
+  const { vip4 } = await mesh.vipOf("twin.default.mesh");
+  const before = await mesh.metric("b", "istio_requests_total", 'reporter="destination"');
+  for (let i = 0; i < count; i++) {
+    const { code } = await mesh.curl(
+      ...["--resolve", `twin:80:${vip4}`, `http://twin/clocks-${i}`],
+    );
+    codes[code] = (codes[code] ?? 0) + 1;
+  }
+  const after = await mesh.metric("b", "istio_requests_total", 'reporter="destination"');
+  return { codes, byB: after - before };
+}
+
+// What the fast tier leaves out is not skipped: where CI runs, a skipped test is a failed one.
+if (isFull)
+  describe.skipIf(!can)("a host whose clock is wrong", () => {
+    for (const [seconds, side] of [
+      [-600, "behind"],
+      [600, "ahead"],
+    ] as const)
+      test(`ten minutes ${side}: it gets no calls, none fails for it, everybody says why, and it is back once its clock is set`, async () => {
+        await eventually("both serve", async () => (await calls(20)).byB > 0, 30_000);
+        setClock(seconds);
+        await eventually("status says why", async () => (await hostB())?.clockAheadMs, 10_000);
+        expect(await calls(100)).toEqual({ codes: { "200": 100 }, byB: 0 });
+        expect(await mesh.meshctl("status")).toContain(`gets no traffic: its clock is 10m ${side}`);
+        const there = await mesh.status("b");
+        expect(there?.troubles?.[0]?.found).toMatch(
+          new RegExp(`^this machine's clock is (599|600|601) s ${side}`),
+        );
+        // An agent that has just begun to listen says nothing of others yet.
+        await eventually(
+          "check says why",
+          async () => (await mesh.check("a")).stdout.includes(`its clock is 10m ${side}`),
+          20_000,
+        );
+        setClock(0);
+        await eventually("it is back", async () => (await hostB())?.clockAheadMs === undefined);
+        await eventually("both serve again", async () => (await calls(20)).byB > 0, 30_000);
+        expect((await mesh.status("b"))?.troubles).toEqual([]);
+      });
+  });

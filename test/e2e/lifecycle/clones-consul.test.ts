@@ -1,0 +1,51 @@
+// A copied machine that calls another config server than its original does: two servers over one Consul, real agents.
+import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import type { MeshStatus } from "../../../agent/api/operator/operator-api.ts";
+import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
+import { Mesh } from "../support/mesh.ts";
+import { ON_CONSUL, SECOND_PORT, startConsul, startSecondServer } from "../support/two-servers.ts";
+
+setDefaultTimeout(180_000);
+const isFull = process.env["IRONMESH_TIER"] === "full";
+const can = isFull && (await canRun("copied machines and two config servers"));
+let mesh: Mesh;
+
+beforeAll(async () => {
+  if (!can) return;
+  // Join tokens name both, so every agent may call either.
+  const both = [...ON_CONSUL, "--advertise", `${ADDRESS.c}:${SECOND_PORT}`];
+  mesh = await Mesh.up([], [], both, undefined, startConsul);
+  await startSecondServer(mesh);
+});
+afterAll(() => mesh?.down());
+
+const status = async (): Promise<MeshStatus> =>
+  JSON.parse(await mesh.meshctl("status", "-o", "json"));
+
+// What the fast tier leaves out is not skipped: where CI runs, a skipped test is a failed one.
+if (isFull)
+  describe.skipIf(!can)("a copy that calls the other server", () => {
+    test("is refused there too, once it is clear that the original still serves, and never gets its address", async () => {
+      const { version } = await status();
+      const { vip4 } = await mesh.vipOf("web.default.mesh");
+      mesh.startCopy("b");
+      const refusals = () =>
+        mesh.log("server-2").split("another machine shows this host's").length - 1;
+      const codes = new Set<string>();
+      await eventually(
+        "both servers refuse it",
+        async () => {
+          codes.add((await mesh.curl("--resolve", `web:80:${vip4}`, "http://web/copies")).code);
+          const { hosts } = await status();
+          expect(hosts.find(({ name }) => name === "b")?.address).toBe(ADDRESS.b);
+          return refusals() > 0;
+        },
+        90_000,
+      );
+      expect(codes).toEqual(new Set(["200"]));
+      expect((await status()).version).toBe(version);
+      await eventually("it is told", async () =>
+        (await mesh.statusOfCopy()).stdout.includes(`another machine serves as b, at ${ADDRESS.b}`),
+      );
+    });
+  });

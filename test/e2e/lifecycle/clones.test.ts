@@ -1,0 +1,125 @@
+// A copied machine: the same certificate, key and state directory on two machines. The first goes on serving, whatever the second does.
+import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import type { HostStatus, MeshStatus } from "../../../agent/api/operator/operator-api.ts";
+import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
+import { Mesh } from "../support/mesh.ts";
+
+setDefaultTimeout(120_000);
+const can = await canRun("copied machines");
+let mesh: Mesh;
+
+beforeAll(async () => {
+  if (can) mesh = await Mesh.up();
+});
+afterAll(() => mesh?.down());
+
+const status = async (): Promise<MeshStatus> =>
+  JSON.parse(await mesh.meshctl("status", "-o", "json"));
+const hostB = async (): Promise<HostStatus | undefined> =>
+  (await status()).hosts.find(({ name }) => name === "b");
+
+/** Statuses of so many pages, each on a connection of its own. */
+async function pages(count: number): Promise<readonly string[]> {
+  // Resolved once: a name that a busy agent answers too late is not what this is about.
+  const known = ["--resolve", `web:80:${(await mesh.vipOf("web.default.mesh")).vip4}`];
+  const codes: string[] = [];
+  for (let i = 0; i < count; i++)
+    codes.push((await mesh.curl(...known, `http://web/copies-${i}`)).code);
+  return codes;
+}
+
+const inFull: typeof test | (() => void) =
+  process.env["IRONMESH_TIER"] === "full" ? test : () => {};
+
+describe.skipIf(!can)("a copy of a serving machine", () => {
+  test("is refused and told why; every page comes from the original, and no version is made", async () => {
+    const { version } = await status();
+    mesh.startCopy("b");
+    const refused = await eventually("the copy is refused", async () => {
+      const host = await hostB();
+      return host?.copies !== undefined && host;
+    });
+    expect(refused).toMatchObject({ address: ADDRESS.b, isConnected: true });
+    expect(refused.copies).toMatchObject([{ address: ADDRESS.c }]);
+    expect(new Set(await pages(150))).toEqual(new Set(["200"]));
+    expect((await status()).version).toBe(version);
+    const shown = await mesh.meshctl("status");
+    expect(shown).toContain(`a copy of this machine at ${ADDRESS.c} is refused`);
+    const there = await mesh.statusOfCopy();
+    expect(there.code).toBe(1);
+    expect(there.stdout).toContain(`another machine serves as b, at ${ADDRESS.b}`);
+    expect(mesh.log("copy")).toContain("meshctl token create");
+  });
+
+  inFull(
+    "does not get the place of an original that is killed and started again, nor after a restart of the server",
+    async () => {
+      const { version } = await status();
+      await mesh.kill("b");
+      mesh.startAgent("b");
+      await mesh.untilServing("b");
+      await eventually("b is back", async () => (await hostB())?.isConnected);
+      expect((await hostB())?.address).toBe(ADDRESS.b);
+      await mesh.kill("server");
+      mesh.startServer();
+      await eventually(
+        "both have called",
+        async () => {
+          const host = await hostB().catch(() => undefined);
+          return host?.isConnected === true && host.copies !== undefined;
+        },
+        40_000,
+      );
+      expect(await hostB()).toMatchObject({ address: ADDRESS.b, copies: [{ address: ADDRESS.c }] });
+      expect(new Set(await pages(20))).toEqual(new Set(["200"]));
+      expect((await status()).version).toBe(version);
+    },
+  );
+
+  test("takes nobody but itself out of the mesh when it leaves", async () => {
+    const { stdout, stderr } = await mesh.leaveFromCopy();
+    expect(stdout).toContain("the agent is stopped");
+    expect(stdout).toContain(
+      `its original stays in the mesh (409 b serves at ${ADDRESS.b}, not here)`,
+    );
+    expect(stderr).not.toContain("expel");
+    expect((await hostB())?.isConnected).toBe(true);
+    expect(new Set(await pages(5))).toEqual(new Set(["200"]));
+  });
+});
+
+/** As root of host b. */
+const ip = async (...words: readonly string[]): Promise<void> => {
+  const { code, stderr } = await mesh.hosts.run("b", ["ip", ...words], {
+    uid: 0,
+    capabilities: ["net_admin"],
+  });
+  expect(`${words.join(" ")}: ${code} ${stderr}`).toBe(`${words.join(" ")}: 0 `);
+};
+const SECOND = "10.79.1.22";
+
+describe.skipIf(!can)("a host with a second address", () => {
+  test("has not moved when its agent calls from that, and has once the first is gone; every page comes", async () => {
+    // That it is also called at another address is a version of its own, which comes sooner or later.
+    const moves = async () => (await mesh.meshctl("audit")).match(/host b is at \S+/g) ?? [];
+    const before = await moves();
+    await ip("addr", "add", `${SECOND}/24`, "dev", "eth0");
+    await ip("route", "replace", "10.79.1.0/24", "dev", "eth0", "src", SECOND);
+    await mesh.kill("b");
+    mesh.startAgent("b");
+    await mesh.untilServing("b");
+    await eventually("b is back", async () => (await hostB())?.isConnected);
+    expect(new Set(await pages(20))).toEqual(new Set(["200"]));
+    expect([await moves(), (await hostB())?.address]).toEqual([before, ADDRESS.b]);
+    await ip("addr", "flush", "dev", "eth0", "scope", "global");
+    await ip("addr", "add", `${SECOND}/24`, "dev", "eth0");
+    await eventually("the new address", async () => (await hostB())?.address === SECOND, 30_000);
+    // Calls that were dialled to the old address wait for TCP.
+    await eventually("a page", async () => {
+      const page = await mesh.curl("-m", "2", "http://web/moved").catch(() => undefined);
+      return page?.code === "200";
+    });
+    expect(new Set(await pages(20))).toEqual(new Set(["200"]));
+    expect(await moves()).toEqual([`host b is at ${SECOND}`, ...before]);
+  });
+});

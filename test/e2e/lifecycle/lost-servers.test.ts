@@ -1,0 +1,56 @@
+// Cases of `npm run bench:control` with real servers over a real Consul. These tests assert counts, never times.
+import { expect } from "bun:test";
+import { run } from "../../../cli/demo/lab/shell.ts";
+import type { Figure } from "../../bench/control/figures.ts";
+import { fullTierTest } from "../../support/base/full-tier.ts";
+
+const EXECUTABLE = process.env["IRONMESH_EXECUTABLE"] ?? "dist/meshctl";
+const TIMEOUT_MS = 600_000;
+const test = fullTierTest(process.getuid?.() === 0);
+
+/** `of` returns a measure's value in each case. `log` explains a failure. */
+async function bench(options: string) {
+  const words = `${options} --old none --json --meshctl`.split(" ");
+  const command = [process.execPath, "test/bench/control/main.ts", ...words, EXECUTABLE];
+  const { code, stdout, stderr: log } = await run(command, { timeoutMs: TIMEOUT_MS });
+  expect(code, log).toBe(0);
+  const figures: Figure[] = JSON.parse(stdout);
+  const of = (measure: string) => figures.filter((f) => f.measure === measure).map((f) => f.now);
+  return { of, log };
+}
+
+test(
+  "agents that joined one server return after its restart, and spread over the others when it dies, freezes or loses Consul",
+  async () => {
+    const { of, log } = await bench("--only restart,failover --agents 40 --services 60");
+    expect(of("agents left behind"), log).toEqual([0, 0, 0, 0]);
+    expect(of("healthy sessions lost"), log).toEqual([0, 0, 0, 0]);
+    expect(of("failed operator requests"), log).toEqual([0, 0, 0, 0]);
+    expect(of("% of agents on the fuller survivor")[0]).toBeLessThan(100);
+  },
+  TIMEOUT_MS,
+);
+
+test(
+  "60 real agents serve every request through a roll-out, 100 endpoint changes a second and a lost server",
+  async () => {
+    const { of, log } = await bench("--only traffic --real-agents 60");
+    expect(of("failed requests"), log).toEqual([0]);
+    expect(of("failed operator requests"), log).toEqual([0]);
+    expect(of("hosts that took a connection for plaintext"), log).toEqual([0]);
+    expect(of("hosts that served no request"), log).toEqual([0]);
+    expect(of("hosts that called a removed endpoint at the end"), log).toEqual([0]);
+    // The pool begins with 100, so more show that the changes reached the traffic.
+    expect(of("changed endpoints that served requests")[0]).toBeGreaterThan(200);
+  },
+  TIMEOUT_MS,
+);
+
+test(
+  "hosts whose app has no probe fail no request while they install their first rules",
+  async () => {
+    const { of, log } = await bench("--only traffic --real-agents 6 --no-probe");
+    expect(of("failed requests"), log).toEqual([0]);
+  },
+  TIMEOUT_MS,
+);

@@ -1,0 +1,93 @@
+// TCP connections of every path live through upgrades while bytes flow, and the old processes end without waiting for them.
+// Restarts and kills need systemd: test/vm/sessions.test.ts.
+import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { readdirSync, writeFileSync } from "node:fs";
+import { isRunning } from "../../../cli/demo/lab/daemon.ts";
+import { ADDRESS, canRun, eventually, type HostName } from "../../support/hosts/hosts.ts";
+import type { HoldJob } from "../programs/held-connections.ts";
+import { type Member, Mesh } from "../support/mesh.ts";
+import { BACKEND, UID } from "../support/ports.ts";
+
+setDefaultTimeout(600_000);
+const can = await canRun("connections that move in an upgrade");
+const QUIET = 400;
+const PATIENCE_MS = 90_000;
+let mesh: Mesh;
+const pids: number[] = [];
+
+beforeAll(async () => {
+  if (can) mesh = await Mesh.up();
+});
+afterAll(async () => {
+  for (const pid of pids) if (isRunning(pid)) process.kill(pid, "SIGKILL");
+  await mesh?.down();
+});
+
+const descriptorsOf = (pid: number): number => readdirSync(`/proc/${pid}/fd`).length;
+
+async function upgrade(host: Member): Promise<number> {
+  const { pid } = await mesh.untilServing(host);
+  const { code, stderr } = await mesh.upgrade(host);
+  expect(`${code} ${stderr}`).toBe("0 ");
+  pids.push((await mesh.untilServing(host)).pid);
+  return pid;
+}
+
+test.skipIf(!can)(
+  "between agents, on one host, from a caller without an agent and to a server without one",
+  async () => {
+    const { vip4 } = await mesh.vipOf("raw.default.mesh");
+    const stop = `${mesh.hosts.directory}/stop`;
+    const program = await mesh.hosts.nodeProgram(
+      new URL("../programs/held-connections.ts", import.meta.url).pathname,
+    );
+    await mesh.world.run(
+      (kit, port) =>
+        void kit
+          .createServer({ allowHalfOpen: true }, (socket) =>
+            socket.on("error", () => {}).pipe(socket),
+          )
+          .listen(port),
+      BACKEND.echo,
+    );
+    const clients: readonly (readonly [string, HostName, number, Omit<HoldJob, "stop">])[] = [
+      ["mesh", "a", UID.client, { host: vip4, port: 9000, quiet: QUIET, busy: 2 }],
+      ["own", "b", UID.backend, { host: vip4, port: 9000, quiet: 3, busy: 1 }],
+      ["outsider", "c", UID.outside, { host: ADDRESS.b, port: BACKEND.echo, quiet: 3, busy: 1 }],
+      ["stranger", "a", UID.client, { host: ADDRESS.c, port: BACKEND.echo, quiet: 3, busy: 1 }],
+    ];
+    for (const [log, host, uid, job] of clients) {
+      mesh.hosts.spawn(host, ["node", program, JSON.stringify({ ...job, stop })], { uid, log });
+      await eventually(
+        `client ${log} is ready`,
+        () => mesh.log(log).includes("ready"),
+        PATIENCE_MS,
+      );
+    }
+    for (const hosts of [["a"], ["b"], ["a", "b"]] as const) {
+      const old = await Promise.all(hosts.map(upgrade));
+      await eventually("the old processes end", () => !old.some(isRunning), PATIENCE_MS);
+    }
+    const resumed = () => mesh.metric("a", "ironmesh_connections_resumed_total");
+    await eventually("all are resumed", async () => (await resumed()) >= QUIET + 2, PATIENCE_MS);
+    writeFileSync(stop, "");
+    for (const [log] of clients) {
+      const outcome = await eventually(
+        `client ${log} ends`,
+        () => /^\{.*\}$/m.exec(mesh.log(log))?.[0],
+        PATIENCE_MS,
+      );
+      expect({ log, ...JSON.parse(outcome) }).toEqual({ log, failures: [], isBusy: true });
+    }
+    for (const host of ["a", "b"] as const) {
+      await eventually(
+        "nothing is left open",
+        async () =>
+          (await mesh.status(host))?.openConnections === 0 &&
+          descriptorsOf((await mesh.untilServing(host)).pid) < QUIET / 2,
+        20_000,
+      );
+      expect(await mesh.metric(host, "ironmesh_bugs_total")).toBe(0);
+    }
+  },
+);

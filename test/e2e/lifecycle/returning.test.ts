@@ -1,0 +1,45 @@
+// Who may be a host again: one that was off until its certificates had expired (they live for ten seconds here), and no other machine
+// that has a token for a host that answers.
+import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
+import { Mesh } from "../support/mesh.ts";
+
+setDefaultTimeout(120_000);
+const isFull = process.env["IRONMESH_TIER"] === "full";
+const can = isFull && (await canRun("hosts that were off"));
+const LIFETIME_SECONDS = 10;
+let mesh: Mesh;
+
+beforeAll(async () => {
+  if (can) mesh = await Mesh.up([], [], ["--certificate-lifetime", String(LIFETIME_SECONDS)]);
+});
+afterAll(() => mesh?.down());
+
+if (isFull)
+  describe.skipIf(!can)("another machine with a token for a host that answers", () => {
+    test("is told where that is, and its token stays good", async () => {
+      const refused = await mesh.joinInPlaceOf("b");
+      expect(refused.stderr).toContain(`b is a member and answers at ${ADDRESS.b}`);
+      expect(refused.stderr).toContain("the token was not used");
+      expect((await mesh.curl("http://web/still")).code).toBe("200");
+    });
+  });
+
+if (isFull)
+  describe.skipIf(!can)("a host that was off for longer than its certificates live", () => {
+    test("serves again within seconds, with no new token", async () => {
+      expect((await mesh.curl("http://web/before")).code).toBe("200");
+      await mesh.kill("b");
+      await Bun.sleep((LIFETIME_SECONDS + 10) * 1_000);
+      mesh.startAgent("b");
+      await eventually(
+        "a page of the host that came back",
+        async () => {
+          const page = await mesh.curl("-m", "2", "http://web/after").catch(() => undefined);
+          return page?.code === "200";
+        },
+        30_000,
+      );
+      expect(await mesh.meshctl("audit")).toContain("host b came back");
+    });
+  });

@@ -1,0 +1,170 @@
+// One data thread serves until it is busy, then more do, and these end again: meanwhile no connection, request or datagram is lost.
+import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { availableParallelism } from "node:os";
+import { isRunning } from "../../../cli/demo/lab/daemon.ts";
+import { canRun, eventually } from "../../support/hosts/hosts.ts";
+import type { Remote } from "../../support/hosts/remote.ts";
+import { talk } from "../support/echo-client.ts";
+import { type Member, Mesh } from "../support/mesh.ts";
+import { DATAGRAMS, UID } from "../support/ports.ts";
+
+setDefaultTimeout(120_000);
+const can = availableParallelism() > 1 && (await canRun("threads that come and go"));
+const HOSTS: readonly Member[] = ["a", "b"];
+let mesh: Mesh;
+let client: Remote;
+let app: Remote;
+let vip: string;
+/** Agents that no child of ours is. */
+const successors: number[] = [];
+
+beforeAll(async () => {
+  if (!can) return;
+  mesh = await Mesh.up([], ["--workers", "0", "--test-faults", "--test-quiet-seconds", "1"]);
+  await mesh.apply(SYSLOG);
+  client = await mesh.remote("a", UID.client);
+  app = await mesh.remote("b", UID.datagrams);
+  await app.run((kit, port) => kit.echoDatagrams(port), DATAGRAMS.echo);
+  vip = (await mesh.vipOf("web.default.mesh")).vip4;
+});
+afterAll(async () => {
+  for (const pid of successors) if (isRunning(pid)) process.kill(pid, "SIGKILL");
+  await mesh?.down();
+});
+
+const SYSLOG = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: syslog }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { uid: ${UID.datagrams} }
+  services:
+    - name: syslog
+      ports: [{ port: 514, targetPort: ${DATAGRAMS.echo}, name: udp-syslog }]
+`;
+
+const threads = async (host: Member): Promise<number> => (await mesh.status(host))?.workers ?? 0;
+const untilThreads = (host: Member, count: number): Promise<unknown> =>
+  eventually(`${count} threads on ${host}`, async () => (await threads(host)) === count, 20_000);
+
+/** Connections that stay, each asking again and again, and new ones beside them, until kit.texts says so; what came back wrong. */
+const converse = (ports: readonly number[]) =>
+  client.run(
+    async (kit, host, kept) => {
+      kit.texts.length = 0;
+      const wrong: string[] = [];
+      let answers = 0;
+      let lastAnswers = 0;
+      /** Whether the connection goes on. */
+      const ask = (socket: import("node:net").Socket, tag: string): Promise<boolean> =>
+        new Promise((resolve) => {
+          let heard = "";
+          const over = (found?: string): void => {
+            clearTimeout(timer);
+            socket.removeAllListeners();
+            socket.on("error", () => {});
+            if (found === undefined) answers++;
+            else wrong.push(found);
+            const isLast = /^connection: close/im.test(heard);
+            if (isLast) lastAnswers++;
+            resolve(found === undefined && !isLast);
+          };
+          const timer = setTimeout(() => over(`${tag}: silence after ${heard}`), 5_000);
+          socket.on("error", (error) => over(`${tag}: ${error.message}`));
+          socket.on("close", () => over(`${tag}: closed after ${heard}`));
+          socket.on("data", (bytes) => {
+            heard += bytes;
+            if (heard.endsWith(`<${tag}>`)) over(/^HTTP\/1.1 200/.test(heard) ? undefined : heard);
+          });
+          const head = `POST /mirror HTTP/1.1\r\nhost: web\r\ncontent-length: ${tag.length + 2}`;
+          socket.write(`${head}\r\n\r\n<${tag}>`);
+        });
+      const stay = async (port: number, name: string): Promise<void> => {
+        let socket = kit.connect(port, host);
+        for (let i = 0; kit.texts.length === 0; i++) {
+          if (!(await ask(socket, `${name} ${i}`))) socket = kit.connect(port, host);
+          await kit.sleep(i % 10 === 0 ? 1_500 : 100); // now and then longer than a protocol is waited for
+        }
+        socket.destroy();
+      };
+      const come = async (): Promise<void> => {
+        for (let i = 0; kit.texts.length === 0; i++, await kit.sleep(30)) {
+          const socket = kit.connect(80, host);
+          await ask(socket, `new ${i}`);
+          socket.destroy();
+        }
+      };
+      await Promise.all([...kept.map((port, i) => stay(port, `kept ${port} ${i}`)), come()]);
+      return { answers, lastAnswers, wrong };
+    },
+    vip,
+    ports,
+  );
+const fallSilent = () => client.run((kit) => void kit.texts.push("enough"));
+
+describe.skipIf(!can)("data threads", () => {
+  test("come when one is busy and end when all is quiet, without a request, connection or datagram lost", async () => {
+    for (const host of HOSTS) expect([host, await threads(host)]).toEqual([host, 1]);
+    const raw = { host: (await mesh.vipOf("raw.default.mesh")).vip4, port: 9000 };
+    expect(await talk(client, raw, "opaque", "before")).toBe("before");
+    const outcome = converse([...Array(8).fill(80), ...Array(8).fill(81)]);
+    const syslog = { host: (await mesh.vipOf("syslog.default.mesh")).vip4, port: 514 };
+    const sizes = Array.from({ length: 250 }, (_, i) => i + 1);
+    const datagrams = client.run((kit, options) => kit.datagrams(options), {
+      ...{ ...syslog, socket: "syslog", sizes, gapMs: 50, withinMs: 60_000 },
+    });
+    for (let round = 0; round < 2; round++) {
+      await Promise.all(HOSTS.map((host) => mesh.toil(host, 0)));
+      await Promise.all(HOSTS.map((host) => untilThreads(host, 2)));
+      await Promise.all(HOSTS.map((host) => untilThreads(host, 1)));
+    }
+    const answered = await datagrams;
+    await fallSilent();
+    const { answers, lastAnswers, wrong } = await outcome;
+    expect([wrong, lastAnswers]).toEqual([[], 0]);
+    expect(answers).toBeGreaterThan(100);
+    expect(answered.toSorted((x, y) => Number(x) - Number(y))).toEqual(sizes);
+    // The app sees one caller: its flow stayed where it was.
+    const sources = await app.run((kit) => [...kit.counts.keys()]);
+    expect(sources).toHaveLength(1);
+    expect(await talk(client, raw, "opaque", "after")).toBe("after");
+    for (const host of HOSTS) expect(mesh.log(`agent-${host}`)).not.toContain('"level":"error"');
+  });
+
+  test("stay for as long as a connection that they cannot pass on", async () => {
+    const raw = { host: (await mesh.vipOf("raw.default.mesh")).vip4, port: 9000 };
+    await mesh.toil("a", 0);
+    await untilThreads("a", 2);
+    // The kernel spreads them.
+    const names = Array.from({ length: 16 }, (_, i) => `long ${i}`);
+    for (const name of names) expect(await talk(client, raw, name, name)).toBe(name);
+    await Bun.sleep(4_000);
+    expect(await threads("a")).toBe(2);
+    for (const name of names) expect(await talk(client, raw, name, "again")).toBe("again");
+    await client.run((kit) => {
+      for (const socket of kit.sockets.values()) socket.destroy();
+      kit.sockets.clear();
+    });
+    await untilThreads("a", 1);
+  });
+
+  test("leave their listeners to the first one of a process that takes over", async () => {
+    const outcome = converse(Array(8).fill(80));
+    for (const host of HOSTS) {
+      await mesh.toil(host, 0);
+      await untilThreads(host, 2);
+      const { code, stderr } = await mesh.upgrade(host);
+      expect(`${code} ${stderr}`).toBe("0 ");
+      const { pid, workers } = await mesh.untilServing(host);
+      successors.push(pid);
+      expect(workers).toBe(1);
+      await Bun.sleep(2_000);
+    }
+    await fallSilent();
+    const { answers, wrong } = await outcome;
+    expect(wrong).toEqual([]);
+    expect(answers).toBeGreaterThan(100);
+  });
+});

@@ -1,0 +1,126 @@
+// The dashboard's data from real agents, and an undo through another config server over the same Consul.
+import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
+import { readFileSync } from "node:fs";
+import type {
+  CertificatesPage,
+  ChangePage,
+  ChangesPage,
+  HostsPage,
+} from "../../../agent/api/operator/page-views.ts";
+import type {
+  RecordingPage,
+  RecordingsPage,
+  RefusalPage,
+  RefusalsPage,
+} from "../../../agent/api/session/recordings.ts";
+import { fullTierTest } from "../../support/base/full-tier.ts";
+import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
+import { Mesh } from "../support/mesh.ts";
+import { UID } from "../support/ports.ts";
+import { ON_CONSUL, SECOND_PORT, startConsul, startSecondServer } from "../support/two-servers.ts";
+
+setDefaultTimeout(180_000);
+const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("the dashboard's data"));
+const test = fullTierTest(can);
+let mesh: Mesh;
+
+beforeAll(async () => {
+  if (!can) return;
+  mesh = await Mesh.up([], ["--workers", "1"], ON_CONSUL, undefined, startConsul);
+  await startSecondServer(mesh);
+});
+afterAll(() => mesh?.down());
+
+async function viewsAt(port: number) {
+  const origin = `https://${ADDRESS.c}:${port}`;
+  const curl = async (path: string, ...words: string[]): Promise<string> =>
+    (
+      await mesh.hosts.run("c", ["curl", "-sk", ...words, `${origin}/dashboard/${path}`], {
+        uid: 0,
+      })
+    ).stdout;
+  const token = readFileSync(`${mesh.stateOf("server")}/operator-token`, "utf8").trim();
+  const head = await curl(
+    "login",
+    "-i",
+    "-H",
+    `origin: ${origin}`,
+    "-d",
+    JSON.stringify({ token }),
+  );
+  const [, cookie = ""] = /^set-cookie: ([^;]+)/im.exec(head) ?? [];
+  return async <T>(path: string): Promise<T> =>
+    JSON.parse(await curl(`views/${path}`, "-b", cookie));
+}
+
+test("real agents report their redirect, load and certificates to their own server", async () => {
+  const view = await viewsAt(15_010);
+  const { hosts } = await view<HostsPage>("hosts");
+  const redirect = { mode: "declared", isApplied: true };
+  const well = { session: "connected", problems: [], report: { redirect, threads: 1 } };
+  expect(hosts).toMatchObject([well, well]);
+  expect(hosts[0]?.report?.residentBytes).toBeGreaterThan(1e7);
+  const { certificates } = await view<CertificatesPage>("certificates");
+  const ofWorkloads = certificates.filter(({ kind }) => kind === "workload");
+  expect(
+    ofWorkloads.map(({ host, name, state }) => `${host} ${name.split("/").at(-1)} ${state}`).sort(),
+  ).toEqual(["a client valid", "b backend valid"]);
+});
+
+test("a server without agents shows the other server's hosts, traffic, recordings and refusals", async () => {
+  const second = await viewsAt(SECOND_PORT);
+  await eventually(
+    "the hosts' reports",
+    async () => {
+      const { hosts, missing } = await second<HostsPage>("hosts");
+      return missing.length === 0 && hosts.every(({ report }) => report?.redirect.isApplied);
+    },
+    30_000,
+  );
+  await mesh.apply(`
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: closed-path }
+spec: { action: DENY, rules: [{ to: [{ operation: { paths: [/closed] } }] }] }`);
+  const recording = await eventually(
+    "the recording",
+    async () => {
+      await mesh.hosts.run("a", ["curl", "-s", "http://web/closed"], { uid: UID.client });
+      const [first] = (await second<RecordingsPage>("../recordings")).recordings;
+      const page = first && (await second<RecordingPage>(`../recording?id=${first.id}`));
+      return page?.calls.some(({ path }) => path === "/closed") && page;
+    },
+    60_000,
+  );
+  expect(recording).toMatchObject({ missing: [], destination: "web.default" });
+  const { rows, hostsAnswered } = await second<RefusalsPage>("../refusals");
+  expect([rows[0]?.call?.path, hostsAnswered]).toEqual(["/closed", 2]);
+  const refusal = await second<RefusalPage>(`../refusal?id=${rows[0]?.call?.id}`);
+  expect(refusal.call).toMatchObject({ host: "b", path: "/closed" });
+  const { hosts } = await second<HostsPage>("hosts");
+  expect(hosts[0]?.calls?.outbound).toBeGreaterThan(0);
+});
+
+test("the command that one server shows undoes a change through the other, and calls pass again", async () => {
+  const status = async (): Promise<string> =>
+    (
+      await mesh.hosts.run("a", ["curl", "-so/dev/null", "-w%{http_code}", "http://web/"], {
+        uid: UID.client,
+      })
+    ).stdout;
+  expect(await status()).toBe("200");
+  await mesh.apply(`
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: mistake }
+spec: { action: DENY, rules: [{}] }`);
+  expect(await status()).toBe("403");
+  const view = await viewsAt(SECOND_PORT);
+  const { version } = await eventually(
+    "the change",
+    async () => (await view<ChangesPage>("changes?text=mistake")).changes[0],
+  );
+  const { undo = "" } = await view<ChangePage>(`change?version=${version}`);
+  await mesh.meshctl(...undo.split(" ").slice(1), "--wait");
+  expect(await status()).toBe("200");
+});

@@ -1,0 +1,191 @@
+// A real Nomad with ACLs on host b: it starts the allocations, makes their cgroups and runs their checks.
+import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import type { ChildProcess } from "node:child_process";
+import { spawnSync } from "node:child_process";
+import { existsSync, mkdirSync } from "node:fs";
+import { cgroupRoot } from "../../../agent/os/host/slice.ts";
+import { ADDRESS } from "../../support/hosts/hosts.ts";
+import { Mesh } from "../support/mesh.ts";
+import {
+  asClient,
+  describeInFull,
+  nomadRule,
+  onlyCallers,
+  PLATFORMS,
+  ServerFiles,
+  sourceOf,
+  TASK_APP,
+  untilText,
+} from "../support/platforms.ts";
+import { UID } from "../support/ports.ts";
+
+setDefaultTimeout(180_000);
+const suite = await describeInFull("Nomad");
+const ROOT = `ironmeshtest${process.pid}.slice`;
+const URL = `http://${ADDRESS.b}:4646`;
+const config = (directory: string): string => `
+data_dir = "${directory}/nomad"
+disable_update_check = true
+advertise { http = "${ADDRESS.b}" rpc = "${ADDRESS.b}" serf = "${ADDRESS.b}" }
+acl { enabled = true }
+server { enabled = true bootstrap_expect = 1 num_schedulers = 1 }
+client {
+  enabled = true network_interface = "eth0" cgroup_parent = "${ROOT}" cpu_total_compute = 4000
+  options { "fingerprint.denylist" = "env_aws,env_gce,env_azure,env_digitalocean" "driver.allowlist" = "raw_exec" }
+}
+consul { auto_advertise = false server_auto_join = false client_auto_join = false }
+plugin "raw_exec" { config { enabled = true } }`;
+/** As docs/platforms.md has it. */
+const POLICY = 'namespace "default" { capabilities = ["read-job"] }\nnode { policy = "read" }';
+
+/** Nomad's client checks as its host. */
+const CHECKS = `---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: checks }
+spec: { selector: { matchLabels: { app: front } }, rules: [{ to: [{ operation: { paths: [/health] } }] }] }`;
+
+function jobOf(name: string, hasCheck: boolean) {
+  const check = { Type: "http", Path: "/health", Interval: 1e9, Timeout: 5e9 };
+  const task = {
+    ...{ Name: "app", Driver: "raw_exec", Env: { NAME: name } },
+    Config: {
+      command: spawnSync("which", ["node"]).stdout.toString().trim(),
+      args: ["-e", TASK_APP],
+    },
+  };
+  const group = {
+    ...{ Name: "main", Tasks: [task], Networks: [{ DynamicPorts: [{ Label: "http" }] }] },
+    Services: [
+      {
+        Name: `${name}-found`,
+        Provider: "nomad",
+        PortLabel: "http",
+        Checks: hasCheck ? [check] : [],
+      },
+    ],
+  };
+  return { Job: { ID: name, Datacenters: ["dc1"], TaskGroups: [group] } };
+}
+
+suite("Nomad allocations", () => {
+  /** Nomad moves its executors there when a task ends; systemd makes it on a real host. */
+  const initScope = `${cgroupRoot()}/init.scope`;
+  const hadInitScope = existsSync(initScope);
+  let files: ServerFiles;
+  let mesh: Mesh;
+  let nomad: ChildProcess;
+  let token = "";
+
+  async function ask(method: string, path: string, body: object = {}): Promise<string> {
+    const words = ["-sS", "-X", method, "-H", `x-nomad-token: ${token}`, "-d", "@-", URL + path];
+    return (await mesh.hosts.run("c", ["curl", ...words], { uid: 0, input: JSON.stringify(body) }))
+      .stdout;
+  }
+  const allocationOf = async (job: string): Promise<{ ID: string; port: number }> => {
+    const [{ ID }] = JSON.parse(await ask("GET", `/v1/job/${job}/allocations`));
+    const { AllocatedResources } = JSON.parse(await ask("GET", `/v1/allocation/${ID}`));
+    return { ID, port: AllocatedResources.Shared.Ports[0].Value };
+  };
+  /** The agent's uid is exempt from the redirect, so this reaches the task itself. */
+  async function at(job: string, path: string): Promise<string> {
+    const url = `http://127.0.0.1:${(await allocationOf(job)).port}${path}`;
+    return (await mesh.hosts.run("b", ["curl", "-sS", "-m", "10", url], { uid: UID.agent })).stdout;
+  }
+
+  beforeAll(async () => {
+    files = new ServerFiles();
+    mkdirSync(initScope, { recursive: true });
+    const tokenFile = files.write("token", "00000000-0000-0000-0000-000000000000");
+    const source = { addresses: [URL], tokenFile, cgroupRoot: ROOT, healthInterval: "300ms" };
+    const sources = files.write("sources.yaml", { sources: [{ name: "nomad", nomad: source }] });
+    mesh = await Mesh.up([], [], ["--sources", sources], undefined, async (hosts) => {
+      hosts.mountCgroups = "mount -t cgroup2 none /sys/fs/cgroup";
+      const command = [
+        `${PLATFORMS}/bin/nomad`,
+        "agent",
+        "-config",
+        files.write("nomad.hcl", config(files.directory)),
+      ];
+      nomad = hosts.spawn("b", command, { uid: 0, log: "nomad" });
+    });
+    await untilText("SecretID", async () => (token = await ask("POST", "/v1/acl/bootstrap")));
+    token = JSON.parse(token).SecretID;
+  });
+
+  afterAll(async () => {
+    await mesh?.down();
+    const directories = [`${cgroupRoot()}/${ROOT}`, ...(hadInitScope ? [] : [initScope])];
+    const remove = () => spawnSync("find", [...directories, "-depth", "-type", "d", "-delete"]);
+    await untilText("gone", async () => (remove() && directories.some(existsSync) ? "" : "gone"));
+    files.remove();
+  });
+
+  test("are not read with a wrong token, and are as soon as the token's file is right", async () => {
+    await untilText("answered 403", () => mesh.meshctl("status"));
+    await ask("POST", "/v1/acl/policy/mesh", { Name: "mesh", Rules: POLICY });
+    const made = await ask("POST", "/v1/acl/token", { Type: "client", Policies: ["mesh"] });
+    files.write("token", JSON.parse(made).SecretID);
+    for (const job of [jobOf("api", false), jobOf("front", true)])
+      expect(await ask("POST", "/v1/jobs", job)).toContain("EvalID");
+    await untilText(
+      "200 api called by undefined",
+      () => asClient(mesh, "http://api-found/"),
+      60_000,
+    );
+    await untilText("200 front called by undefined", () => asClient(mesh, "http://front-found/"));
+    expect(await sourceOf(mesh)).toMatchObject({ type: "nomad", state: "following", tasks: 2 });
+  });
+
+  test("call and are called over mTLS, each as the identity of its cgroup", async () => {
+    await mesh.meshctl("grant", "add", "b", "default/api", "default/front");
+    await mesh.apply(
+      nomadRule("api") +
+        nomadRule("front") +
+        onlyCallers("api", "front") +
+        onlyCallers("front", "client") +
+        CHECKS,
+    );
+    await untilText("200 front called by client", () => asClient(mesh, "http://front/"));
+    await untilText("200 200 api called by front", () => asClient(mesh, "http://front/call/api"));
+    expect(await asClient(mesh, "http://api/")).toStartWith("403");
+    expect(await at("api", "/call/api")).toStartWith("403");
+  });
+
+  test("get no calls while Nomad's check fails", async () => {
+    await at("front", "/break");
+    await untilText("503", () => asClient(mesh, "http://front/"));
+    await at("front", "/mend");
+    await untilText("200", () => asClient(mesh, "http://front/"));
+  });
+
+  test("stay as they are while Nomad is away, also across a restart of the server", async () => {
+    // The verdict of a check that failed a moment ago may still be on its way.
+    let fine = 0;
+    await untilText("steady", async () => {
+      fine = (await asClient(mesh, "http://front/")).startsWith("200") ? fine + 1 : 0;
+      return fine > 10 ? "steady" : "";
+    });
+    nomad.kill("SIGSTOP");
+    await mesh.kill("server");
+    mesh.startServer();
+    await untilText("STARTING", () => mesh.meshctl("status"));
+    await mesh.apply(nomadRule("later")); // a new version, made from the stored state
+    expect(await asClient(mesh, "http://front/call/api")).toBe("200 200 api called by front");
+    nomad.kill("SIGCONT");
+    await untilText("following", () => mesh.meshctl("status"));
+  });
+
+  test("keep their identity when Nomad restarts a task", async () => {
+    const { ID } = await allocationOf("front");
+    await ask("POST", `/v1/client/allocation/${ID}/restart`);
+    await untilText('"Restarts":1', () => ask("GET", `/v1/allocation/${ID}`));
+    await untilText("200 200 api called by front", () => asClient(mesh, "http://front/call/api"));
+  });
+
+  test("leave the mesh when their job stops", async () => {
+    await ask("DELETE", "/v1/job/api");
+    await untilText("200 503", () => asClient(mesh, "http://front/call/api"));
+    await untilText("TaskWorkload default/api: selects no task", () => mesh.meshctl("status"));
+  });
+});

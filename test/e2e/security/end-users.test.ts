@@ -1,0 +1,106 @@
+// End users through real agents: tokens of a real issuer that only the config server can reach, a rotation of its keys, and its absence.
+import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import type { ChildProcess } from "node:child_process";
+import { canRun, eventually } from "../../support/hosts/hosts.ts";
+import { Mesh } from "../support/mesh.ts";
+import { UID } from "../support/ports.ts";
+import { RESOURCES } from "../support/resources.ts";
+
+setDefaultTimeout(60_000);
+const can = await canRun("end users");
+const PORT = 7010;
+const ISSUER = `http://127.0.0.1:${PORT}`;
+const USERS = `
+apiVersion: security.istio.io/v1
+kind: RequestAuthentication
+metadata: { name: users }
+spec:
+  selector: { matchLabels: { app: backend } }
+  jwtRules:
+    - issuer: ${ISSUER}
+      audiences: [orders]
+      outputClaimToHeaders: [{ header: x-user, claim: sub }]
+---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: users }
+spec:
+  selector: { matchLabels: { app: backend } }
+  rules:
+    - to: [{ operation: { notPaths: ["/users*"] } }]
+    - from: [{ source: { requestPrincipals: ["*"] } }]
+---`;
+
+let mesh: Mesh;
+let issuer: ChildProcess;
+
+/** On host c, for whom is there: the agents on a and b cannot reach it. */
+async function startIssuer(key: string): Promise<void> {
+  const program = await mesh.hosts.nodeProgram(
+    new URL("../programs/issuer.ts", import.meta.url).pathname,
+  );
+  issuer = mesh.hosts.spawn("c", ["node", program, String(PORT), key], {
+    uid: UID.outside,
+    log: "issuer",
+  });
+  await eventually("the issuer answers", async () => (await token()) !== "");
+}
+async function stopIssuer(): Promise<void> {
+  const ended = new Promise((resolve) => issuer.once("exit", resolve));
+  issuer.kill("SIGKILL");
+  await ended;
+}
+
+/** As a program gets one (RFC 6749 4.4). */
+async function token(audience = "orders"): Promise<string> {
+  const form = ["grant_type=client_credentials", "scope=read", `resource=urn:${audience}`];
+  const asked = ["curl", "-s", "-u", "web:a-secret-of-a-test-client", `${ISSUER}/token`];
+  const words = form.flatMap((one) => ["--data-urlencode", one]);
+  const { stdout } = await mesh.hosts.run("c", [...asked, ...words], { uid: UID.outside });
+  return /"access_token":"([^"]+)"/.exec(stdout)?.[1] ?? "";
+}
+const call = (path: string, bearer?: string) =>
+  mesh.curl(
+    ...(bearer === undefined ? [] : ["-H", `authorization: Bearer ${bearer}`]),
+    `http://web${path}`,
+  );
+const codeOf = async (bearer: string): Promise<string> => (await call("/users", bearer)).code;
+
+beforeAll(async () => {
+  if (!can) return;
+  mesh = await Mesh.up();
+  await startIssuer("first");
+  await mesh.apply(`${USERS}${RESOURCES}`);
+  await eventually("the policies hold", async () => (await call("/users")).code === "403");
+});
+afterAll(() => mesh?.down());
+
+describe.skipIf(!can)("end users", () => {
+  test("are who their tokens say; the app is told, and does not get the token", async () => {
+    const good = await token();
+    const { code, body } = await call("/users", good);
+    expect(code).toBe("200");
+    expect(JSON.parse(body)).toMatchObject({ "x-user": "web" });
+    expect(body).not.toContain(good);
+    expect((await call("/open")).code).toBe("200");
+    expect(await codeOf(`${good}x`)).toBe("401");
+    expect(await codeOf(await token("cart"))).toBe("403");
+  });
+
+  test("stay so while their issuer is away, over a restart of the agent, and change with its keys", async () => {
+    const old = await token();
+    expect(await codeOf(old)).toBe("200");
+    await stopIssuer();
+    await mesh.kill("b");
+    mesh.startAgent("b");
+    await mesh.untilServing("b");
+    expect(await codeOf(old)).toBe("200");
+    await eventually("status names the issuer", async () =>
+      JSON.stringify((await mesh.status("b"))?.troubles).includes("token issuer"),
+    );
+    await startIssuer("second");
+    const next = await token();
+    await eventually("the new key is known", async () => (await codeOf(next)) === "200");
+    expect(await codeOf(old)).toBe("401");
+  });
+});

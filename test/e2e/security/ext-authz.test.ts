@@ -1,0 +1,112 @@
+// Policies of action CUSTOM with an authority that nobody here wrote: the one that Istio's own tests ask (.ci/authority). It allows what has
+// `x-ext-authz: allow`; by gRPC also callers whose service account is the one that it was started with.
+import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { canRun, eventually } from "../../support/hosts/hosts.ts";
+import { Mesh } from "../support/mesh.ts";
+import { PEERS, UID } from "../support/ports.ts";
+import { timed } from "../support/timed.ts";
+
+setDefaultTimeout(60_000);
+const isFull = process.env["IRONMESH_TIER"] === "full"; // it is built by Go
+const can = isFull && (await canRun("outside authorities"));
+
+const provider = (name: string, form: string, port: number, more: string): string =>
+  `    - name: ${name}
+      ${form}: { service: gate.default.svc.cluster.local, port: "${port}", timeout: 2s, ${more} }
+`;
+const policy = (name: string): string => `
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: ${name} }
+spec:
+  selector: { matchLabels: { app: backend } }
+  action: CUSTOM
+  provider: { name: ${name} }
+  rules: [{ to: [{ operation: { paths: ["/${name}/*"] } }] }]
+---`;
+const LISTS =
+  "includeRequestBodyInCheck: { maxRequestBytes: 99999 }, includeRequestHeadersInCheck: [x-ext-authz], headersToUpstreamOnAllow: [x-ext-authz-check-*], headersToDownstreamOnDeny: [x-ext-authz-check-result]";
+const MESH = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: gate }
+spec:
+  hosts: [a]
+  serviceAccount: client
+  process: { uid: ${UID.authority} }
+  services:
+    - name: gate
+      ports:
+        - { port: 80, targetPort: ${PEERS.authorityHttp}, protocol: HTTP }
+        - { port: 81, targetPort: ${PEERS.authorityGrpc}, protocol: GRPC }
+---
+apiVersion: ironmesh.dev/v1
+kind: MeshConfig
+metadata: { name: mesh, namespace: istio-system }
+spec:
+  extensionProviders:
+${provider("http", "envoyExtAuthzHttp", 80, LISTS)}${provider("grpc", "envoyExtAuthzGrpc", 81, 'statusOnError: "503"')}${provider("open", "envoyExtAuthzGrpc", 81, "failOpen: true")}---${policy("http")}${policy("grpc")}${policy("open")}`;
+
+let mesh: Mesh;
+let stop: () => void;
+
+if (can)
+  beforeAll(async () => {
+    const program = process.env["IRONMESH_AUTHORITY"] ?? "";
+    mesh = await Mesh.up();
+    const copy = mesh.hosts.place.copy(program, "authority");
+    const ports = ["-http", `${PEERS.authorityHttp}`, "-grpc", `${PEERS.authorityGrpc}`];
+    const authority = mesh.hosts.spawn("a", [copy, ...ports, "-allow_service_account", "nobody"], {
+      uid: UID.authority,
+      log: "authority",
+    });
+    stop = () => void authority.kill();
+    await eventually("the authority", () => mesh.log("authority").includes("gRPC server at"));
+    await mesh.apply(MESH);
+  });
+afterAll(() => mesh?.down());
+
+timed(can, "Istio's authority", () => {
+  const ask = (path: string, ...options: string[]) => mesh.curl(`http://web${path}`, ...options);
+
+  test("who it allows passes, with what it adds", async () => {
+    const allow = ["-H", "x-ext-authz: allow"];
+    expect(await ask("/http/a", ...allow)).toMatchObject({ code: "200" });
+    expect((await ask("/http/a", ...allow)).body).toContain('"x-ext-authz-check-result":"allowed"');
+    const byGrpc = await ask("/grpc/a", ...allow);
+    expect(byGrpc).toMatchObject({ code: "200" });
+    // It says what it saw: who called, by mTLS, and what was asked.
+    expect(byGrpc.body).toMatch(/x-ext-authz-check-received.*\/ns\/default\/sa\/client/);
+    expect(byGrpc.body).toContain('"x-ext-authz-additional-header-override":"grpc-');
+  });
+
+  test("it sees the body where it wants to, and the app gets it too", async () => {
+    const send = (body: string) => ask("/http/a", "-H", "x-ext-authz: allow", "--data", body);
+    const { code, body } = await send("to both");
+    expect(code).toBe("200");
+    expect(body).toMatch(/"x-ext-authz-check-received":"[^\n]*to both/);
+    expect(await send("x".repeat(99_999))).toMatchObject({ code: "200" });
+    expect(await send("x".repeat(100_000))).toMatchObject({ code: "413" });
+  });
+
+  test("who it denies gets its words", async () => {
+    for (const path of ["/http/a", "/grpc/a", "/open/a"]) {
+      const { code, body } = await ask(path);
+      expect([path, code, body]).toEqual([
+        path,
+        "403",
+        expect.stringMatching(/^denied by ext_authz/),
+      ]);
+    }
+    expect((await ask("/else")).code).toBe("200");
+  });
+
+  test("while it is dead, requests are refused, or pass where it fails open", async () => {
+    stop();
+    await eventually("its end", async () => (await ask("/grpc/a")).code === "503");
+    expect([(await ask("/http/a")).code, (await ask("/open/a")).code]).toEqual(["403", "200"]);
+    expect(
+      await mesh.metric("b", "ironmesh_outside_checks_total", 'result="failed"'),
+    ).toBeGreaterThan(2);
+  });
+});

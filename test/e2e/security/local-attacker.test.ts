@@ -1,0 +1,90 @@
+// An ordinary user of a host, who would keep its agent from working.
+import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { canRun, eventually } from "../../support/hosts/hosts.ts";
+import type { Kit } from "../../support/hosts/remote-kit.ts";
+import { Mesh } from "../support/mesh.ts";
+import { UID } from "../support/ports.ts";
+
+setDefaultTimeout(60_000);
+const can = await canRun("neighbours");
+let mesh: Mesh;
+
+beforeAll(async () => {
+  if (can) mesh = await Mesh.up();
+});
+afterAll(() => mesh?.down());
+
+interface Place {
+  readonly protocol: "tcp" | "udp";
+  readonly address: string;
+  readonly port: number;
+}
+
+/** Those that this user gets, and keeps. */
+async function occupy(kit: Kit, places: readonly Place[]): Promise<readonly Place[]> {
+  const taken: Place[] = [];
+  for (const place of places) {
+    const { protocol, address, port } = place;
+    const isTaken = await new Promise<boolean>((resolve) => {
+      if (protocol === "tcp") {
+        const server = kit.createServer();
+        server.on("error", () => resolve(false)).listen(port, address, () => resolve(true));
+      } else {
+        const type = address.includes(":") ? "udp6" : "udp4";
+        const socket = kit.createSocket({ type, reuseAddr: true });
+        socket.on("error", () => resolve(false)).bind(port, address, () => resolve(true));
+      }
+    });
+    if (isTaken) taken.push(place);
+  }
+  return taken;
+}
+
+const SECOND = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: second }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { uid: ${UID.secureOne} }
+  services: [{ name: second, ports: [{ port: 8301, protocol: TCP }, { port: 8302, protocol: UDP }] }]
+`;
+
+describe.skipIf(!can)("another user of a host", () => {
+  test("gets none of the agent's ports, neither while it is dead nor those it will need", async () => {
+    const neighbour = await mesh.remote("b", UID.stranger);
+    await mesh.kill("b");
+    const ofTcp = [15_001, 15_006, 15_007, 15_008, 15_053, 15_101, 15_104, 15_199];
+    const ofUdp = [15_001, 15_006, 15_101, 15_104, 15_199];
+    const places = ["0.0.0.0", "127.0.0.1", "::1", "::"].flatMap((address) => [
+      ...ofTcp.map((port) => ({ protocol: "tcp", address, port }) as const),
+      ...ofUdp.map((port) => ({ protocol: "udp", address, port }) as const),
+    ]);
+    expect(await neighbour.run(occupy, places)).toEqual([]);
+    mesh.startAgent("b");
+    await mesh.untilServing("b");
+    expect(await neighbour.run(occupy, places)).toEqual([]);
+    await mesh.apply(SECOND);
+    await mesh.untilServing("b");
+    expect((await mesh.status("b"))?.version).toBe((await mesh.status("a"))?.version);
+  });
+
+  test("who has the metrics port costs the host its metrics and nothing else", async () => {
+    await mesh.kill("b");
+    const neighbour = await mesh.remote("b", UID.stranger);
+    const place = { protocol: "tcp", address: "127.0.0.1", port: 15_020 } as const;
+    expect(await neighbour.run(occupy, [place])).toEqual([place]);
+    mesh.startAgent("b");
+    await mesh.untilServing("b");
+    expect(mesh.log("agent-b")).toContain("no metrics port for now");
+    process.kill(neighbour.pid);
+    const root = { uid: 0 };
+    await eventually("the metrics", async () => {
+      const url = "http://127.0.0.1:15020/healthz/ready";
+      return (await mesh.hosts.run("b", ["curl", "-s", url], root)).stdout === "ready\n";
+    });
+    const second = await new Promise((resolve) => mesh.startAgent("b").once("exit", resolve));
+    expect(second).toBe(1);
+  });
+});

@@ -1,0 +1,74 @@
+// A policy that a newer server has stored, with parts that this version does not know: what they might guard is refused, everything
+// else goes on, and people are told.
+import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { chownSync, readdirSync } from "node:fs";
+import type { ResourceDocument } from "../../../agent/api/session/session.ts";
+import { SqliteStore } from "../../../registry/store/sqlite.ts";
+import { canRun, eventually } from "../../support/hosts/hosts.ts";
+import { Mesh } from "../support/mesh.ts";
+import { UID } from "../support/ports.ts";
+
+setDefaultTimeout(60_000);
+const can = await canRun("policies of a newer server");
+let mesh: Mesh;
+
+const policy = (name: string, spec: unknown): ResourceDocument => ({
+  apiVersion: "security.istio.io/v1",
+  kind: "AuthorizationPolicy",
+  metadata: { name, namespace: "default" },
+  spec,
+});
+const at = (path: string) => [{ operation: { paths: [path] } }];
+
+/** As a server would that knows all of it. */
+async function store(documents: readonly ResourceDocument[]): Promise<void> {
+  await mesh.kill("server");
+  const opened = new SqliteStore({ path: `${mesh.stateOf("server")}/store.sqlite`, epoch: 1 });
+  const { version } = await opened.state();
+  const committed = await opened.commit({
+    ...{ expectVersion: version, put: documents, remove: [], putHosts: [], removeHosts: [] },
+    ...{ putDiscovered: [], removeDiscovered: [], putAllocations: [] },
+    ...{ who: "a newer server", what: ["apply"], atMs: 0 },
+  });
+  expect(committed.ok).toBe(true);
+  await opened.close();
+  for (const name of readdirSync(mesh.stateOf("server")))
+    chownSync(`${mesh.stateOf("server")}/${name}`, UID.server, UID.server);
+  mesh.startServer();
+}
+
+const codeOf = async (path: string): Promise<string> => (await mesh.curl(`http://web${path}`)).code;
+
+beforeAll(async () => {
+  if (can) mesh = await Mesh.up();
+});
+afterAll(() => mesh?.down());
+
+describe.skipIf(!can)("policies with unknown parts", () => {
+  test("close what they may guard, and nothing else; status names them", async () => {
+    expect([await codeOf("/ext"), await codeOf("/claims"), await codeOf("/")]).toEqual([
+      "200",
+      "200",
+      "200",
+    ]);
+    await store([
+      policy("ext", { action: "CONFIRM", by: { name: "ann" }, rules: [{ to: at("/ext") }] }),
+      policy("claims", {
+        action: "DENY",
+        rules: [
+          { to: at("/claims"), when: [{ key: "request.future[group]", values: ["guests"] }] },
+        ],
+      }),
+    ]);
+    await eventually("the policies hold", async () => (await codeOf("/ext")) === "403");
+    expect([await codeOf("/claims"), await codeOf("/")]).toEqual(["403", "200"]);
+    const closed = [
+      ["AuthorizationPolicy default/claims", ["spec.rules[0].when[0].key"]],
+      ["AuthorizationPolicy default/ext", ["spec.action", "spec.by"]],
+    ];
+    const there = (await mesh.status("b"))?.closed ?? [];
+    expect(there.map(({ document, unknown }) => [document, unknown])).toEqual(closed);
+    const shown = await mesh.meshctl("status");
+    expect(shown).toContain("AuthorizationPolicy default/ext (spec.action, spec.by)");
+  });
+});

@@ -1,0 +1,126 @@
+// Policies of action CUSTOM that Open Policy Agent decides, by rules as its users write them (open-policy-agent.rego).
+
+import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import type { ChildProcess } from "node:child_process";
+import { canRun, eventually } from "../../support/hosts/hosts.ts";
+import { Mesh } from "../support/mesh.ts";
+import { PEERS, UID } from "../support/ports.ts";
+import { timed } from "../support/timed.ts";
+
+setDefaultTimeout(60_000);
+const isFull = process.env["IRONMESH_TIER"] === "full"; // it is built by Go
+const can = isFull && (await canRun("Open Policy Agent"));
+
+/** Each has a policy for the paths below its name. */
+const PROVIDERS = {
+  text: "includeRequestBodyInCheck: { maxRequestBytes: 64, allowPartialMessage: true }",
+  bytes: "includeRequestBodyInCheck: { maxRequestBytes: 64, packAsBytes: true }",
+  open: "failOpen: true",
+};
+const provider = ([name, more]: readonly [string, string]): string => `
+    - name: ${name}
+      envoyExtAuthzGrpc: { service: opa.default.mesh, port: 9191, timeout: 2s, ${more} }`;
+const policy = (name: string): string => `
+---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: ${name} }
+spec:
+  selector: { matchLabels: { app: backend } }
+  action: CUSTOM
+  provider: { name: ${name} }
+  rules: [{ to: [{ operation: { paths: ["/${name}/*"] } }] }]`;
+const MESH = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: opa }
+spec:
+  hosts: [a]
+  serviceAccount: client
+  process: { uid: ${UID.authority} }
+  services:
+    - name: opa
+      ports: [{ port: 9191, targetPort: ${PEERS.authorityGrpc}, protocol: GRPC }]
+---
+apiVersion: ironmesh.dev/v1
+kind: MeshConfig
+metadata: { name: mesh, namespace: istio-system }
+spec:
+  extensionProviders:${Object.entries(PROVIDERS).map(provider).join("")}${Object.keys(PROVIDERS).map(policy).join("")}
+`;
+
+let mesh: Mesh;
+let agent: ChildProcess;
+
+/** With its own server for people where nobody looks for it. */
+async function startAgent(name: string): Promise<void> {
+  const { place } = mesh.hosts;
+  const rules = place.copy(new URL("./open-policy-agent.rego", import.meta.url).pathname, "p.rego");
+  const command = [place.copy(process.env["IRONMESH_OPA"] ?? "", name), "run", "--server"];
+  const own = ["--skip-version-check", "--addr", `127.0.0.1:${PEERS.authorityHttp}`];
+  const plugin = { addr: `:${PEERS.authorityGrpc}`, path: "mesh/authz/decision" };
+  const sets = Object.entries(plugin).map(
+    ([key, value]) => `--set=plugins.envoy_ext_authz_grpc.${key}=${value}`,
+  );
+  const as = { uid: UID.authority, log: name };
+  agent = mesh.hosts.spawn("a", [...command, ...own, ...sets, rules], as);
+  await eventually(name, () => mesh.log(name).includes("Starting gRPC server"));
+}
+
+if (can)
+  beforeAll(async () => {
+    mesh = await Mesh.up();
+    await startAgent("opa");
+    await mesh.apply(MESH);
+  });
+afterAll(() => mesh?.down());
+
+timed(can, "Open Policy Agent", () => {
+  const KEY = ["-H", "x-key: sesame"];
+  const JSON_BODY = ["-H", "content-type: application/json", "--data"];
+  const ask = (path: string, ...options: string[]) => mesh.curl(`http://web${path}`, ...options);
+
+  test("who it allows passes, with the headers that it adds and without those that it removes", async () => {
+    const { code, body } = await ask("/text/people?lang=en", "-i", ...KEY, "-H", "x-user: root");
+    expect([code, body]).toEqual(["200", expect.stringContaining('"x-user":"client"')]);
+    expect(body).toContain('"x-team":"last"'); // as Envoy has it: one replaces the other
+    expect(body).not.toContain("sesame");
+    expect(body).toContain('"url":"/text/people?by=opa"');
+    // OPA sends the headers of one object in any order.
+    expect(body).toMatch(/^x-judged-by: opa\r$/m);
+    expect(body).toMatch(/^x-version: v3\r$/m);
+  });
+
+  test("who it denies gets its status, headers and words", async () => {
+    const { code, body } = await ask("/text/people?lang=en", "-i");
+    expect(code).toBe("401");
+    expect(body).toMatch(/^www-authenticate: Opa\r$/m);
+    expect(body.match(/(?<=^set-cookie: ).*(?=\r$)/gm)).toEqual(["a=1", "b=2"]);
+    expect(body).toEndWith("GET /text/people?lang=en needs a key\n");
+    const elsewhere = await ask("/text/people?lang=de", ...KEY);
+    expect(elsewhere).toMatchObject({ code: "403", body: "no rule allows it\n" });
+    expect((await ask("/else")).code).toBe("200");
+  });
+
+  test("it reads the body as a value, and knows one that is cut", async () => {
+    for (const name of ["text", "bytes"]) {
+      const pay = (body: string) => ask(`/${name}/people`, ...KEY, ...JSON_BODY, body);
+      expect([name, (await pay('{"salary":999}')).code]).toEqual([name, "200"]);
+      expect([name, (await pay('{"salary":1000}')).code]).toEqual([name, "403"]);
+      const long = await pay(`{"salary":1,"name":"${"x".repeat(64)}"}`);
+      expect([name, long.code]).toEqual([name, "413"]);
+      expect(long.body === "it is cut\n").toBe(name === "text"); // the other is asked about whole bodies only
+    }
+  });
+
+  test("while it is dead, requests are refused, or pass where it fails open; then it decides again", async () => {
+    const codes = async () => [(await ask("/text/a")).code, (await ask("/open/a")).code];
+    expect(await codes()).toEqual(["401", "401"]);
+    agent.kill("SIGKILL");
+    await eventually("its end", async () => (await ask("/open/a")).code === "200");
+    expect(await codes()).toEqual(["403", "200"]);
+    await startAgent("opa-again");
+    await eventually("its return", async () => (await ask("/open/a")).code === "401");
+    expect(await codes()).toEqual(["401", "401"]);
+  });
+});

@@ -1,0 +1,42 @@
+// A Sidecar of captureMode NONE, with real agents: the client's programs find a service at a port of their own host, and nobody else does.
+import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { canRun, eventually } from "../../support/hosts/hosts.ts";
+import { Mesh } from "../support/mesh.ts";
+import { UID } from "../support/ports.ts";
+
+setDefaultTimeout(60_000);
+const can = await canRun("services at a port of the host");
+let mesh: Mesh;
+
+beforeAll(async () => {
+  if (can) mesh = await Mesh.up();
+});
+afterAll(() => mesh?.down());
+
+const sidecar = (mode: string): string => `
+apiVersion: networking.istio.io/v1
+kind: Sidecar
+metadata: { name: client }
+spec:
+  workloadSelector: { labels: { app: client } }
+  egress:
+    - { port: { number: 80, protocol: HTTP }, captureMode: ${mode}, hosts: [./web] }
+    - { hosts: ["*/*"] }
+`;
+
+describe.skipIf(!can)("captureMode NONE", () => {
+  const isServed = async (uid: number): Promise<boolean> => {
+    const asked = ["curl", "-s", "-m", "5", "-o", "/dev/null", "-w", "%{http_code}"];
+    const { stdout } = await mesh.hosts.run("a", [...asked, "http://127.0.0.1/size/1"], { uid });
+    return stdout === "200";
+  };
+
+  test("leads the workload's own programs to the service, as long as the Sidecar says so", async () => {
+    expect(await isServed(UID.client)).toBe(false);
+    await mesh.apply(sidecar("NONE"));
+    await eventually("the client is served", () => isServed(UID.client));
+    expect(await isServed(UID.stranger)).toBe(false);
+    await mesh.apply(sidecar("IPTABLES"));
+    await eventually("the port is nobody's again", async () => !(await isServed(UID.client)));
+  });
+});

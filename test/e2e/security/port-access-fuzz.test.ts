@@ -1,0 +1,137 @@
+// The wall under random change: for WALL_SECONDS (default 10; the full tier 300) rules change, agents are killed, upgraded and started
+// again, chains are emptied, and every kind of caller keeps dialling. Afterwards the app must have heard only whom policy allows, and a
+// capture between the hosts must hold no word in plaintext. A failure prints its seed: run it again with WALL_SEED.
+import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { type ChildProcess, spawn } from "node:child_process";
+import { readFileSync } from "node:fs";
+import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
+import { CALLER_KINDS, type Caller, EXTRA, PORT_KINDS, Wall } from "../support/port-access.ts";
+
+const SECONDS = Number(
+  process.env["WALL_SECONDS"] ?? (process.env["IRONMESH_TIER"] === "full" ? 300 : 10),
+);
+const SEED = Number(process.env["WALL_SEED"] ?? Date.now() % 2 ** 31);
+setDefaultTimeout((SECONDS + 90) * 1_000);
+const can = await canRun("the wall under random change");
+let wall: Wall;
+
+beforeAll(async () => {
+  if (can) wall = await Wall.up(SEED % 2 === 0 ? "nft" : "iptables");
+});
+afterAll(() => wall?.down());
+
+/** Mulberry32. */
+function randomFrom(seed: number): (below: number) => number {
+  let state = seed;
+  return (below) => {
+    state = (state + 0x6d2b79f5) | 0;
+    let mixed = Math.imul(state ^ (state >>> 15), 1 | state);
+    mixed = (mixed + Math.imul(mixed ^ (mixed >>> 7), 61 | mixed)) ^ mixed;
+    return ((mixed ^ (mixed >>> 14)) >>> 0) % below;
+  };
+}
+
+/** Every packet between hosts a and b, as it crosses host c. */
+class Wire {
+  readonly #child: ChildProcess;
+  readonly #file: string;
+  constructor(directory: string, namespace: string) {
+    this.#file = `${directory}/wire`;
+    const words = `tcpdump -i any -B 65536 -p -n -s 0 -U -Z root -w ${this.#file}.pcap \\(host ${ADDRESS.a} and host ${ADDRESS.b}\\) or \\(host ${ADDRESS6.a} and host ${ADDRESS6.b}\\)`;
+    const command = `exec ip netns exec ${namespace} ${words} 2>${this.#file}.log`;
+    this.#child = spawn("sh", ["-c", command], { stdio: "ignore" });
+  }
+
+  async stop(): Promise<string> {
+    const ended = new Promise<void>((resolve) => this.#child.once("exit", () => resolve()));
+    this.#child.kill("SIGINT");
+    await ended;
+    expect(readFileSync(`${this.#file}.log`, "utf8")).toContain("0 packets dropped by kernel");
+    return readFileSync(`${this.#file}.pcap`, "latin1");
+  }
+}
+
+const untilGuardedBy = (table: string): Promise<boolean> =>
+  eventually(table, async () => (await wall.rootOfB(`nft list table ${table}`)).code === 0).catch(
+    (error: unknown) => {
+      const said = wall.mesh.log("agent-b").split("\n");
+      const own = said.filter((line) => !/^."start_time"|"message":"refused"/.test(line));
+      throw new Error(`${String(error)}; its agent: ${own.slice(-12).join("\n")}`);
+    },
+  );
+
+/** What disturbs the app's host, and once the callers'. Each is something that happens to hosts. */
+const events: Readonly<Record<string, () => Promise<unknown>>> = {
+  "a port is declared": () => wall.mesh.apply(EXTRA),
+  "a port is withdrawn": () =>
+    wall.mesh.meshctl("delete", "workload", "extra").catch(() => "it was not there"),
+  "the agent is killed": async () => {
+    await wall.mesh.kill("b");
+    wall.mesh.startAgent("b");
+  },
+  "the agent is killed and stays away for a while": async () => {
+    await wall.mesh.kill("b");
+    await new Promise((resolve) => setTimeout(resolve, 1_500));
+    wall.mesh.startAgent("b");
+  },
+  "iptables' nat chains are emptied": () => wall.rootOfB("iptables -t nat -F; ip6tables -t nat -F"),
+  "the ruleset is flushed": () => wall.rootOfB("nft flush ruleset"),
+  "the redirect is applied again": () => wall.mesh.redirect("b", "apply"),
+  // With a copy beside it, and time to start another one: who is root and removes both has removed the guard (docs/security.md).
+  "the guard's holder is killed": async () => {
+    await untilGuardedBy("inet ironmesh_guard_copy");
+    await wall.rootOfB(
+      `for p in $(ip netns pids ${wall.mesh.hosts.namespaceOf("b")}); do readlink /proc/$p/fd/0 | grep -q /guard$ && kill -9 $p; done`,
+    );
+    await untilGuardedBy("inet ironmesh_guard");
+  },
+  "the callers' host is flushed too": () =>
+    wall.mesh.hosts.run("a", ["nft", "flush", "ruleset"], { uid: 0 }),
+};
+
+describe.skipIf(!can)("under random change", () => {
+  test("only the allowed workload reaches the app, and nothing crosses the wire in plaintext", async () => {
+    const random = randomFrom(SEED);
+    const wire = new Wire(wall.mesh.hosts.directory, wall.mesh.hosts.namespaceOf("c"));
+    const until = performance.now() + SECONDS * 1_000;
+    const happened: string[] = [];
+    const answered = new Map<Caller, number>();
+    const heard: string[] = [];
+
+    const dial = async (caller: Caller): Promise<void> => {
+      while (performance.now() < until) {
+        const port = PORT_KINDS[random(PORT_KINDS.length)] ?? "http";
+        const attempts = wall.attemptsOf(caller, port);
+        const attempt = attempts[random(attempts.length)];
+        if (attempt !== undefined && (await wall.try(attempt)))
+          answered.set(caller, (answered.get(caller) ?? 0) + 1);
+      }
+    };
+    const disturb = async (): Promise<void> => {
+      const names = Object.keys(events);
+      while (performance.now() < until) {
+        const name = names[random(names.length)] ?? "";
+        happened.push(name);
+        await events[name]?.();
+        await new Promise((resolve) => setTimeout(resolve, random(1_000)));
+        heard.push(...(await wall.heard()));
+      }
+    };
+    await Promise.all([...CALLER_KINDS.map(dial), disturb()]);
+    heard.push(...(await wall.heard()));
+    const packets = await wire.stop();
+
+    const story = `WALL_SEED=${SEED}: ${happened.join(", ")}`;
+    console.log(`${story}; answered ${JSON.stringify(Object.fromEntries(answered))}`);
+    const isAllowed = (word: string): boolean =>
+      word.includes("-undeclared-") || word.startsWith("word-client-");
+    const leaked = heard.filter((word) => !isAllowed(word));
+    expect([story, leaked.length, leaked.slice(0, 20)]).toEqual([story, 0, []]);
+    const declared = PORT_KINDS.filter((kind) => kind !== "undeclared").join("|");
+    const readable = packets.match(new RegExp(`word-[a-z]+-(?:${declared})-\\d+`, "g")) ?? [];
+    expect([story, readable.length, readable.slice(0, 20)]).toEqual([story, 0, []]);
+    // The test itself must have seen traffic: words to the undeclared port cross in plaintext, and the client was served.
+    expect(packets).toMatch(/word-(?:client|guest)-undeclared-/);
+    expect(answered.get("client")).toBeGreaterThan(10);
+  });
+});

@@ -1,0 +1,72 @@
+// A join token among the arguments of the real executable, as another user of the host sees it in /proc.
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import { type ChildProcess, spawn } from "node:child_process";
+import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { type AddressInfo, createServer, type Socket } from "node:net";
+import { tmpdir } from "node:os";
+import { join, resolve } from "node:path";
+import { writeJoinToken } from "../../../agent/api/session/join-token.ts";
+import { eventually } from "../../support/hosts/hosts.ts";
+
+const EXECUTABLE = resolve("dist/meshctl");
+const isBuilt = existsSync(EXECUTABLE);
+if (!isBuilt) console.error("SKIPPED: dist/meshctl is not built: run `npm run build`.");
+
+const stateDir = mkdtempSync(join(tmpdir(), "ironmesh-argv-"));
+const callers: Socket[] = [];
+/** Takes connections and never answers, so that whoever joins is still at it while the test looks. */
+const silent = createServer((socket) => {
+  socket.on("error", () => undefined);
+  callers.push(socket);
+});
+let token = "";
+
+beforeAll(async () => {
+  await new Promise<void>((done) => silent.listen(0, "127.0.0.1", done));
+  const { port } = silent.address() as AddressInfo;
+  token = writeJoinToken({
+    servers: [`https://127.0.0.1:${port}`],
+    caSha256: "ab".repeat(32),
+    host: "vm1",
+    serviceAccounts: [],
+    expiresAtMs: Date.now() + 60_000,
+    secret: "s".repeat(43),
+  });
+});
+afterAll(() => {
+  for (const socket of callers) socket.destroy();
+  silent.close();
+  rmSync(stateDir, { recursive: true });
+});
+
+const seen = (child: ChildProcess, file: "cmdline" | "environ"): string =>
+  readFileSync(`/proc/${child.pid}/${file}`, "utf8");
+
+test.skipIf(!isBuilt).each([
+  ["join", ["join", "TOKEN", "--no-service", "--state-dir", stateDir], ["join", "-"]],
+  ["check", ["check", "--token=TOKEN", "--state-dir", stateDir], ["check", "--token=-"]],
+])(
+  "%s with a token among its arguments goes on without it there, and warns",
+  async (_, words, after) => {
+    const given = words.map((word) => word.replace("TOKEN", token));
+    const child = spawn(EXECUTABLE, given, { stdio: ["ignore", "pipe", "pipe"] });
+    let said = "";
+    child.stderr.on("data", (text) => {
+      said += String(text);
+    });
+    const ended = new Promise((done) => child.once("exit", done));
+    const before = callers.length;
+    try {
+      await eventually("a connection by that token", async () => callers.length > before);
+      expect(seen(child, "cmdline")).not.toContain(token);
+      expect(seen(child, "cmdline").split("\0").slice(1, 3)).toEqual(after);
+      expect(seen(child, "environ")).not.toContain(token);
+      await eventually("the warning", async () => said.includes("next time:"));
+      expect(said).toContain("every user of this host can read");
+      expect(said).not.toContain(token);
+    } finally {
+      child.kill("SIGKILL");
+      await ended;
+    }
+  },
+);

@@ -1,0 +1,30 @@
+// A mesh whose host a serves Gateways. Clients without an agent are on host c, apps on b.
+import { ADDRESS, ADDRESS6 } from "../../support/hosts/hosts.ts";
+import { Mesh } from "./mesh.ts";
+import { UID } from "./ports.ts";
+
+export const EDGE = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: edge, labels: { istio: ingressgateway } }
+spec: { hosts: [a], serviceAccount: edge, process: { agent: true } }
+---
+`;
+
+export async function edgeMesh(): Promise<Mesh> {
+  const mesh = await Mesh.up();
+  await mesh.meshctl("grant", "add", "a", "default/edge");
+  return mesh;
+}
+
+/** What curl prints for that URL at the edge, whatever its host: the body, a space and the status. `words`: further options. */
+export async function askEdge(
+  mesh: Mesh,
+  url: string,
+  ...words: readonly string[]
+): Promise<string> {
+  const address = words.includes("-6") ? `[${ADDRESS6.a}]` : ADDRESS.a;
+  const way = ["--connect-to", `::${address}:`, "-s", "-m", "5", "-w", " %{http_code}"];
+  const command = ["curl", ...way, ...words, url];
+  return (await mesh.hosts.run("c", command, { uid: UID.outside })).stdout;
+}

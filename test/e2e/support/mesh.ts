@@ -1,0 +1,437 @@
+// A mesh of two hosts with real agents from the executable, a config server on host c, an app on b and a client on a: what the tests
+// of this directory share. Nothing is configured by hand but what a join token tells.
+import { type ChildProcess, spawnSync } from "node:child_process";
+import {
+  chownSync,
+  cpSync,
+  existsSync,
+  lstatSync,
+  mkdirSync,
+  readdirSync,
+  readFileSync,
+  writeFileSync,
+} from "node:fs";
+import { resolve } from "node:path";
+import { ADMIN_PATHS, type AgentStatus } from "../../../agent/api/session/admin.ts";
+import type { Snapshot } from "../../../agent/policy/snapshot.ts";
+import { ADDRESS, type As, eventually, type HostName, Hosts } from "../../support/hosts/hosts.ts";
+import type { Remote } from "../../support/hosts/remote.ts";
+import type { HboneJob, HboneOutcome } from "../programs/hbone-client.ts";
+import type { Outcome, TaggedJob } from "../programs/tagged-conversation.ts";
+import { UID } from "./ports.ts";
+import { RESOURCES } from "./resources.ts";
+
+export type Member = "a" | "b";
+const CAPABILITIES = ["net_admin", "net_raw", "net_bind_service"];
+const EXECUTABLE = process.env["IRONMESH_EXECUTABLE"] ?? "dist/meshctl";
+const CHECK_RUNS_MAX = 3;
+const RAN_OUT_OF_TIME = /(no answer|took no question) within \d+ ms/;
+
+export interface AccessLine {
+  readonly method?: string;
+  readonly path?: string;
+  readonly response_code?: number;
+  readonly response_flags?: string;
+  readonly downstream_peer_identity?: string;
+  readonly downstream_remote_address?: string;
+  readonly decision_id?: string;
+}
+
+type Addresses = Readonly<Record<Member, string>>;
+type AgentWords = Readonly<Record<Member, readonly string[]>>;
+
+export class Mesh {
+  readonly hosts: Hosts;
+  readonly #meshctl: readonly string[];
+  readonly #agents = new Map<Member, ChildProcess>();
+  readonly #agentWords: AgentWords;
+  readonly #serverWords: readonly string[];
+  readonly #addresses: Addresses | undefined;
+  #server: ChildProcess | undefined;
+  /** Answers names on c, as root. */
+  #world: Remote | undefined;
+
+  private constructor(
+    hosts: Hosts,
+    agentWords: AgentWords,
+    serverWords: readonly string[],
+    addresses: Addresses | undefined,
+  ) {
+    this.hosts = hosts;
+    this.#addresses = addresses;
+    this.#agentWords = agentWords;
+    this.#serverWords = serverWords;
+    // Its own place may be closed to other users.
+    this.#meshctl = existsSync(EXECUTABLE)
+      ? [hosts.place.copy(EXECUTABLE, "meshctl")]
+      : [hosts.place.runtime, resolve("cli/main.ts")];
+  }
+
+  /** Further options of the agent on a, of both, and of the server; where services of a and b are reached, if not at IPv4; what the hosts
+   *  need before the server starts. */
+  static async up(
+    onA: readonly string[] = [],
+    onBoth: readonly string[] = [],
+    onServer: readonly string[] = [],
+    addresses?: Addresses,
+    prepare?: (hosts: Hosts) => Promise<void>,
+  ): Promise<Mesh> {
+    const hosts = await Hosts.up();
+    const mesh = new Mesh(hosts, { a: [...onBoth, ...onA], b: onBoth }, onServer, addresses);
+    try {
+      await prepare?.(hosts);
+      await mesh.#start();
+    } catch (cause) {
+      for (const log of ["server", "agent-a", "agent-b"]) console.error(log, mesh.log(log));
+      await hosts.down();
+      throw cause;
+    }
+    return mesh;
+  }
+
+  async #start(): Promise<void> {
+    const world = await this.remote("c", 0);
+    this.#world = world;
+    await world.run((kit, address) => kit.serveNames(address, "192.0.2.53"), ADDRESS.c);
+    const app = await this.hosts.nodeProgram(
+      new URL("../programs/backend.ts", import.meta.url).pathname,
+    );
+    this.hosts.spawn("b", ["node", app], { uid: UID.backend, log: "backend" });
+    this.startServer();
+    await eventually("the config server", () => /^config server /m.test(this.log("server")));
+    const state = this.stateOf("server");
+    const caSha256 = readFileSync(`${state}/ca-sha256`, "utf8").trim();
+    const known = ["--ca-sha256", caSha256, "--token-file", `${state}/operator-token`];
+    await this.meshctl("login", `https://${ADDRESS.c}:15010`, ...known, "--context", "e2e");
+    await this.apply(RESOURCES);
+    await Promise.all((["a", "b"] as const).map((host) => this.#join(host)));
+    for (const host of ["a", "b"] as const) await this.untilServing(host);
+  }
+
+  async #join(host: Member): Promise<void> {
+    const account = host === "a" ? "default/client" : "default/backend";
+    const shown = await this.meshctl(
+      "token",
+      "create",
+      "--host",
+      host,
+      "--service-account",
+      account,
+      ...(this.#addresses === undefined ? [] : ["--address", this.#addresses[host]]),
+    );
+    const token = /im1\.[A-Za-z0-9_-]+/.exec(shown)?.[0] ?? "";
+    const directory = this.#directoryFor(`agent-${host}`, UID.agent);
+    const command = [...this.#meshctl, "join", "-", "--no-check", "--state-dir", directory];
+    const as = { uid: UID.agent, input: token };
+    const { code, stderr } = await this.hosts.run(host, command, as);
+    if (code !== 0) throw new Error(`host ${host} does not join: ${stderr}`);
+    this.startAgent(host);
+  }
+
+  startServer(): ChildProcess {
+    const state = this.#directoryFor("server", UID.server);
+    const words = ["server", "--state-dir", state, "--advertise", ADDRESS.c, ...this.#serverWords];
+    const as = { uid: UID.server, log: "server" };
+    this.#server = this.hosts.spawn("c", [...this.#meshctl, ...words], as);
+    return this.#server;
+  }
+
+  startAgent(host: Member, env: As["env"] = {}): ChildProcess {
+    const words = ["--workers", "4", "--access-log", "on", ...this.#agentWords[host]];
+    const command = [...this.#meshctl, "agent", ...this.#filesOf(host), ...words];
+    const all = { IRONMESH_POISON: "1", ...env };
+    const as = { uid: UID.agent, capabilities: CAPABILITIES, env: all };
+    const child = this.hosts.spawn(host, command, { ...as, log: `agent-${host}` });
+    this.#agents.set(host, child);
+    return child;
+  }
+
+  /** Another machine, c, with what the member's disk holds, as a copied template has it; its agent runs. Its log is `copy`. */
+  startCopy(of: Member): void {
+    const directory = this.stateOf("copy");
+    cpSync(this.stateOf(`agent-${of}`), directory, {
+      recursive: true,
+      filter: (path) => lstatSync(path).isFile() || lstatSync(path).isDirectory(),
+    });
+    spawnSync("chown", ["-R", `${UID.agent}:${UID.agent}`, directory]);
+    const files = ["--state-dir", directory, "--admin-socket", `${directory}/admin.sock`];
+    // Host c is the others' resolver and switch: its own traffic is left alone.
+    const command = [...this.#meshctl, "agent", ...files, "--workers", "1", "--redirect", "none"];
+    this.hosts.spawn("c", command, { uid: UID.agent, capabilities: CAPABILITIES, log: "copy" });
+  }
+
+  /** `meshctl leave` there. */
+  leaveFromCopy() {
+    const directory = this.stateOf("copy");
+    const files = ["--state-dir", directory, "--admin-socket", `${directory}/admin.sock`];
+    const command = [...this.#meshctl, "leave", ...files, "--redirect", "none"];
+    return this.hosts.run("c", command, { uid: 0, capabilities: CAPABILITIES });
+  }
+
+  /** `meshctl join` on another machine, c, with a token for that member. */
+  async joinInPlaceOf(of: Member) {
+    const shown = await this.meshctl("token", "create", "--host", of);
+    const directory = this.#directoryFor("intruder", UID.agent);
+    const command = [...this.#meshctl, "join", "-", "--no-check", "--state-dir", directory];
+    return this.hosts.run("c", command, { uid: UID.agent, input: shown });
+  }
+
+  /** `meshctl status --agent` there. */
+  statusOfCopy() {
+    const command = [...this.#meshctl, "status", "--admin", `${this.stateOf("copy")}/admin.sock`];
+    return this.hosts.run("c", command, { uid: UID.agent });
+  }
+
+  kill(who: Member | "server"): Promise<void> {
+    const child = who === "server" ? this.#server : this.#agents.get(who);
+    if (child === undefined) throw new Error(`${who} was not started`);
+    if (child.exitCode !== null || child.signalCode !== null) return Promise.resolve();
+    const ended = new Promise<void>((resolve) => child.once("exit", () => resolve()));
+    child.kill("SIGKILL");
+    return ended;
+  }
+
+  /** Resolves when the agent has a snapshot, and its redirect stands. */
+  async untilServing(host: Member): Promise<AgentStatus> {
+    let seen: AgentStatus | undefined;
+    try {
+      return await eventually(`agent ${host} serves`, async () => {
+        seen = await this.status(host);
+        return seen?.redirect.isApplied === true && seen.version !== undefined && seen;
+      });
+    } catch (error) {
+      const told = this.log(`agent-${host}`).split("\n").slice(-12).join("\n");
+      throw new Error(`${error}: ${JSON.stringify(seen?.redirect)}\n${told}`);
+    }
+  }
+
+  async meshctl(...words: readonly string[]): Promise<string> {
+    const env = { IRONMESH_CONFIG: `${this.hosts.directory}/contexts`, IRONMESH_CONTEXT: "e2e" };
+    const { code, stdout, stderr } = await this.hosts.run("c", [...this.#meshctl, ...words], {
+      uid: 0,
+      env,
+    });
+    if (code !== 0) throw new Error(`meshctl ${words.join(" ")}: ${stderr || stdout}`);
+    return stdout;
+  }
+
+  /** An operator's command that may fail, and may take minutes. */
+  operate(...words: readonly string[]) {
+    const env = { IRONMESH_CONFIG: `${this.hosts.directory}/contexts`, IRONMESH_CONTEXT: "e2e" };
+    return this.hosts.run("c", [...this.#meshctl, ...words], { uid: 0, env }, 240_000);
+  }
+
+  /** The process on c that is the resolver of all hosts. */
+  get world(): Remote {
+    if (this.#world === undefined) throw new Error("the mesh is not up");
+    return this.#world;
+  }
+
+  /** As `meshctl config endpoints` shows them there. */
+  async endpointsAt(host: Member): Promise<string> {
+    const command = [...this.#meshctl, "config", "endpoints", "--admin", this.#socketOf(host)];
+    return (await this.hosts.run(host, command, { uid: UID.agent })).stdout;
+  }
+
+  /** On that host, as its root would, with the options its agent runs with. */
+  redirect(host: Member, verb: string, ...words: readonly string[]) {
+    const command = [...this.#meshctl, "redirect", verb, ...this.#filesOf(host), ...words];
+    return this.hosts.run(host, command, { uid: UID.agent, capabilities: CAPABILITIES });
+  }
+
+  /** As that host's root, told only where its agent is. On a busy machine a probe runs out of time, and the command asks to be run again.
+   *  The result is that of the last run, with its time in `tookMs`. */
+  async check(host: Member) {
+    const command = [...this.#meshctl, "check", "-o", "json", ...this.#filesOf(host)];
+    for (let runs = 1; ; runs++) {
+      const begunMs = performance.now();
+      const ran = await this.hosts.run(host, command, { uid: 0 });
+      if (runs === CHECK_RUNS_MAX || !RAN_OUT_OF_TIME.test(ran.stdout))
+        return { ...ran, tookMs: performance.now() - begunMs };
+    }
+  }
+
+  /** `meshctl adopt` as that host's root. */
+  adopt(host: Member, ...words: readonly string[]) {
+    const command = [...this.#meshctl, "adopt", ...words];
+    if (words.includes("--observe"))
+      command.push("--admin", this.#socketOf(host), "--state-dir", this.stateOf(`agent-${host}`));
+    return this.hosts.run(host, command, { uid: 0 }, 60_000);
+  }
+
+  /** `meshctl explain` on that host, against its agent's admin socket. */
+  explainThere(host: Member, ...words: readonly string[]) {
+    const command = [...this.#meshctl, "explain", ...words, "--admin", this.#socketOf(host)];
+    return this.hosts.run(host, command, { uid: UID.agent });
+  }
+
+  /** The file that agents were started from; undefined: they run from source. */
+  get executable(): string | undefined {
+    return this.#meshctl.length === 1 ? this.#meshctl[0] : undefined;
+  }
+
+  /** As the agent's own user; by that file, or the one agents run. */
+  upgrade(host: Member, by = this.#meshctl[0] ?? "") {
+    const command = [by, ...this.#meshctl.slice(1), "upgrade", "--admin", this.#socketOf(host)];
+    return this.hosts.run(host, command, { uid: UID.agent }, 60_000);
+  }
+
+  /** Returns when every connected agent runs it. */
+  async apply(yaml: string): Promise<void> {
+    writeFileSync(`${this.hosts.directory}/resources.yaml`, yaml);
+    await this.meshctl("apply", "-f", `${this.hosts.directory}/resources.yaml`, "--wait");
+  }
+
+  remote(host: HostName, uid: number): Promise<Remote> {
+    return this.hosts.remote(host, uid);
+  }
+
+  /** What a request from host a comes back with: its body and, on a line of its own, status code and time. */
+  async curl(
+    ...words: readonly string[]
+  ): Promise<{ body: string; code: string; seconds: number }> {
+    const out = ["-s", "-S", "-m", "20", "-w", "\n%{http_code} %{time_total}"];
+    const limitMs = words.includes("-m")
+      ? 20_000 + Number(words[words.indexOf("-m") + 1]) * 1_000
+      : 20_000;
+    const ran = await this.hosts.run("a", ["curl", ...out, ...words], { uid: UID.client }, limitMs);
+    const at = ran.stdout.lastIndexOf("\n");
+    const [code = "", seconds = ""] = ran.stdout.slice(at + 1).split(" ");
+    if (ran.code !== 0) throw new Error(`curl ${words.join(" ")}: ${ran.stderr}${ran.stdout}`);
+    return { body: ran.stdout.slice(0, at), code, seconds: Number(seconds) };
+  }
+
+  /** See test/e2e/programs/tagged-conversation.ts; as the client, in a process of its own. */
+  async taggedConversations(job: TaggedJob): Promise<Outcome> {
+    const source = new URL("../programs/tagged-conversation.ts", import.meta.url).pathname;
+    const command = ["node", await this.hosts.nodeProgram(source), JSON.stringify(job)];
+    const { code, stdout, stderr } = await this.hosts.run(
+      "a",
+      command,
+      { uid: UID.client },
+      300_000,
+    );
+    if (code !== 0) throw new Error(`tagged conversations: ${stderr}`);
+    return JSON.parse(stdout) as Outcome;
+  }
+
+  /** See test/e2e/programs/hbone-client.ts: from host c, which has no agent, with what the agent on a keeps as the client's own. */
+  async hbone(job: Omit<HboneJob, "host" | "certificates" | "keyPem">) {
+    const source = new URL("../programs/hbone-client.ts", import.meta.url).pathname;
+    const whole: HboneJob = { host: ADDRESS.b, ...this.clientKey(), ...job };
+    const command = ["node", await this.hosts.nodeProgram(source), JSON.stringify(whole)];
+    const { code, stdout, stderr } = await this.hosts.run("c", command, { uid: UID.outside });
+    if (code !== 0) throw new Error(`hbone client: ${stderr}`);
+    return JSON.parse(stdout) as HboneOutcome;
+  }
+
+  /** What the agent on a keeps as the client's own, as a hostile root there could read it. */
+  clientKey(): { readonly certificates: readonly string[]; readonly keyPem: string } {
+    const held = `${this.stateOf("agent-a")}/identities/default@client.json`;
+    const { certificates, keyPem } = JSON.parse(readFileSync(held, "utf8"));
+    return { certificates, keyPem };
+  }
+
+  async status(host: Member): Promise<AgentStatus | undefined> {
+    return this.#ask<AgentStatus>(host, ADMIN_PATHS.status);
+  }
+
+  async isReady(host: Member): Promise<boolean> {
+    const reply = await fetch(`http://agent${ADMIN_PATHS.ready}`, { unix: this.#socketOf(host) });
+    return reply.ok;
+  }
+
+  async vipOf(service: string): Promise<{ vip4: string; vip6: string }> {
+    const snapshot = await this.#ask<Snapshot>("a", ADMIN_PATHS.snapshot);
+    const found = snapshot?.services.find((one) => one.names.includes(service));
+    if (found?.vip4 === undefined || found.vip6 === undefined)
+      throw new Error(`agent a knows no service ${service}`);
+    return { vip4: found.vip4, vip6: found.vip6 };
+  }
+
+  /** Sum of a metric's series that have all of these labels. */
+  async metric(host: Member, name: string, ...labels: readonly string[]): Promise<number> {
+    const reply = await fetch(`http://agent${ADMIN_PATHS.metrics}`, { unix: this.#socketOf(host) });
+    const lines = (await reply.text()).split("\n");
+    return lines
+      .filter((line) => line.startsWith(name) && labels.every((label) => line.includes(label)))
+      .reduce((sum, line) => sum + Number(line.split(" ").at(-1)), 0);
+  }
+
+  /** The agent's access record of a path, once it is written. */
+  accessOf(host: Member, path: string): Promise<AccessLine> {
+    return eventually(`access record of ${path}`, () =>
+      this.log(`agent-${host}`)
+        .split("\n")
+        .filter((line) => line.startsWith('{"start_time"') && line.includes(path))
+        .map((line) => JSON.parse(line) as AccessLine)
+        .find((record) => record.path === path),
+    );
+  }
+
+  /** The agent's access records of refusals. */
+  refusalsOf(host: Member): readonly AccessLine[] {
+    return this.log(`agent-${host}`)
+      .split("\n")
+      .filter((line) => line.startsWith('{"start_time"') && line.includes('"decision_id"'))
+      .map((line) => JSON.parse(line) as AccessLine);
+  }
+
+  /** Resident memory of an agent, in bytes. */
+  rssOf(host: Member): number {
+    const text = readFileSync(`/proc/${this.#agents.get(host)?.pid}/status`, "utf8");
+    return Number(/^VmRSS:\s+(\d+)/m.exec(text)?.[1]) * 1024;
+  }
+
+  /** Open descriptors of an agent. */
+  descriptorsOf(host: Member): number {
+    return readdirSync(`/proc/${this.#agents.get(host)?.pid}/fd`).length;
+  }
+
+  /** Makes a data thread work for two seconds as if it had much to do; agents need `--test-faults`. */
+  async toil(host: Member, thread: number): Promise<void> {
+    const path = `http://agent${ADMIN_PATHS.fault}?thread=${thread}&kind=toil`;
+    const reply = await fetch(path, { unix: this.#socketOf(host), method: "PUT" });
+    if (!reply.ok) throw new Error(`toil on ${host}: ${await reply.text()}`);
+  }
+
+  /** So that a long test does not fill the disk. */
+  async logErrorsOnly(host: Member): Promise<void> {
+    const path = `http://agent${ADMIN_PATHS.accessLog}?mode=errors`;
+    const reply = await fetch(path, { unix: this.#socketOf(host), method: "PUT" });
+    if (!reply.ok) throw new Error(`the access log of ${host}: ${await reply.text()}`);
+  }
+
+  log(name: string): string {
+    const path = `${this.hosts.directory}/${name}.log`;
+    return existsSync(path) ? readFileSync(path, "utf8") : "";
+  }
+
+  down(): Promise<void> {
+    return this.hosts.down();
+  }
+
+  stateOf(name: string): string {
+    return `${this.hosts.directory}/state-${name}`;
+  }
+  #filesOf(host: Member): readonly string[] {
+    return ["--state-dir", this.stateOf(`agent-${host}`), "--admin-socket", this.#socketOf(host)];
+  }
+  #socketOf(host: Member): string {
+    return `${this.stateOf(`agent-${host}`)}/admin.sock`;
+  }
+  #directoryFor(name: string, uid: number): string {
+    mkdirSync(this.stateOf(name), { recursive: true, mode: 0o700 });
+    chownSync(this.stateOf(name), uid, uid);
+    return this.stateOf(name);
+  }
+
+  async #ask<T>(host: Member, path: string): Promise<T | undefined> {
+    try {
+      const reply = await fetch(`http://agent${path}`, { unix: this.#socketOf(host) });
+      return reply.ok ? ((await reply.json()) as T) : undefined;
+    } catch {
+      return undefined; // it is starting
+    }
+  }
+}

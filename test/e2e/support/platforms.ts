@@ -1,0 +1,110 @@
+// What the tests of platforms share: a mesh whose server follows a sources file, and an app for tasks.
+import { describe } from "bun:test";
+import { chmodSync, chownSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { resolve } from "node:path";
+import type { MeshStatus, SourceStatus } from "../../../agent/api/operator/operator-api.ts";
+import { canRun, eventually } from "../../support/hosts/hosts.ts";
+import type { Mesh } from "./mesh.ts";
+import { UID } from "./ports.ts";
+
+/** The directory of `.ci/platforms`; undefined: not the full tier. */
+export const PLATFORMS = process.env["IRONMESH_PLATFORMS"];
+/** Where `.ci/containers` unpacks Docker and the CNI plugins. */
+export const CONTAINERS = resolve(".cache/containers");
+
+/** `describe` in the full tier. The fast tier registers nothing, because CI counts skipped tests as failed. */
+export const describeInFull = async (
+  suite: string,
+): Promise<(name: string, tests: () => void) => void> =>
+  PLATFORMS === undefined ? () => undefined : describe.skipIf(!(await canRun(suite)));
+
+/** Answers with its name and its caller's identity. `/call/HOST` answers with the status and body of a call to that host. `/break` and
+ *  `/mend` change what `/health` answers. */
+export const TASK_APP = `const http = require("http");
+const { NAME, PORT = process.env.NOMAD_PORT_http } = process.env;
+let isFine = true;
+http.createServer(({ url, headers }, response) => {
+  if (url === "/break" || url === "/mend") isFine = url === "/mend";
+  if (url === "/health" && !isFine) response.statusCode = 500;
+  const caller = /URI=.*\\/sa\\/([^;"]+)/.exec(headers["x-forwarded-client-cert"] ?? "")?.[1];
+  if (!url.startsWith("/call/")) return response.end(NAME + " called by " + caller);
+  http.get("http://" + url.slice(6), { agent: false }, (answer) => {
+    response.write(answer.statusCode + " ");
+    answer.pipe(response);
+  }).on("error", (error) => response.end(error.code));
+}).listen(Number(PORT), "0.0.0.0");`;
+
+/** The job of that name has that account and service. */
+export const nomadRule = (name: string): string => `
+---
+apiVersion: ironmesh.dev/v1
+kind: TaskWorkload
+metadata: { name: ${name}, labels: { app: ${name} } }
+spec:
+  source: nomad
+  nomad: { namespace: default, job: ${name} }
+  serviceAccount: ${name}
+  services: [{ name: ${name}, ports: [{ port: 80, protocol: HTTP, taskPort: http }] }]`;
+
+/** STRICT for the workloads with that `app` label, and only these accounts may call them. */
+export const onlyCallers = (app: string, ...accounts: readonly string[]): string => `
+---
+apiVersion: security.istio.io/v1
+kind: PeerAuthentication
+metadata: { name: ${app} }
+spec: { selector: { matchLabels: { app: ${app} } }, mtls: { mode: STRICT } }
+---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: ${app} }
+spec:
+  selector: { matchLabels: { app: ${app} } }
+  rules: [{ from: [{ source: { serviceAccounts: [${accounts.map((one) => `default/${one}`)}] } }] }]
+`;
+
+/** Files that the server's user reads. */
+export class ServerFiles {
+  readonly directory = mkdtempSync(`${tmpdir()}/ironmesh-platforms-`);
+
+  constructor() {
+    chmodSync(this.directory, 0o755);
+  }
+
+  /** Returns its path. */
+  write(name: string, content: string | object): string {
+    const path = `${this.directory}/${name}`;
+    writeFileSync(path, typeof content === "string" ? content : JSON.stringify(content), {
+      mode: 0o600,
+    });
+    chownSync(path, UID.server, UID.server);
+    return path;
+  }
+
+  remove(): void {
+    rmSync(this.directory, { recursive: true, force: true });
+  }
+}
+
+/** Repeats `look` until its text contains `wanted`. A failure shows the last text. */
+export async function untilText(wanted: string, look: () => Promise<string>, withinMs = 20_000) {
+  let last = "";
+  const isThere = async (): Promise<boolean> => {
+    last = await look().catch(String);
+    if (!last.includes(wanted)) await new Promise((resolve) => setTimeout(resolve, 200));
+    return last.includes(wanted);
+  };
+  await eventually(wanted, isThere, withinMs).catch((cause: unknown) => {
+    throw new Error(`${cause}; the last text was: ${last}`);
+  });
+}
+
+/** `STATUS BODY` of a call by the workload `client` of host a. */
+export async function asClient(mesh: Mesh, url: string): Promise<string> {
+  const { code, body } = await mesh.curl(url);
+  return `${code} ${body}`;
+}
+
+export async function sourceOf(mesh: Mesh): Promise<SourceStatus | undefined> {
+  return (JSON.parse(await mesh.meshctl("status", "-o", "json")) as MeshStatus).sources?.[0];
+}

@@ -1,0 +1,237 @@
+// Who may try to reach an app on host b, and by which port: what the tests of the wall share. The app records every word that reaches
+// it, so a test can say exactly which attempts came through.
+import { type Finished, runOrThrow } from "../../../cli/demo/lab/shell.ts";
+import { ADDRESS, ADDRESS6, eventually } from "../../support/hosts/hosts.ts";
+import type { Remote } from "../../support/hosts/remote.ts";
+import { Mesh } from "./mesh.ts";
+import { UID } from "./ports.ts";
+
+/** Ports of the app on b, by what is declared of them. `undeclared` stands for SSH: the mesh never touches it. */
+export const WALL_PORTS = {
+  http: 8201,
+  tcp: 8202,
+  detected: 8203,
+  udp: 8204,
+  undeclared: 8205,
+} as const;
+export type PortKind = keyof typeof WALL_PORTS;
+export const PORT_KINDS = Object.keys(WALL_PORTS) as readonly PortKind[];
+
+/** A container's network on b: a namespace behind a virtual cable, routed by b. */
+const BOX = { host: "10.80.0.1", address: "10.80.0.2", host6: "fd80::1", address6: "fd80::2" };
+
+const CALLERS = {
+  stranger: "a host that never joined, in plaintext",
+  container: "a container on the app's host",
+  neighbour: "another user of the app's host",
+  guest: "a user of a joined host who is no workload",
+  client: "the one workload that a policy allows",
+} as const;
+export type Caller = keyof typeof CALLERS;
+export const CALLER_KINDS = Object.keys(CALLERS) as readonly Caller[];
+
+export interface Attempt {
+  readonly caller: Caller;
+  readonly port: PortKind;
+  /** Address that is dialled. */
+  readonly to: string;
+  readonly word: string;
+}
+
+export class Wall {
+  readonly mesh: Mesh;
+  readonly #callers: Readonly<Record<Caller, Remote>>;
+  readonly #app: Remote;
+  readonly #box: string;
+  #vip = "";
+  #last = 0;
+
+  private constructor(mesh: Mesh, callers: Readonly<Record<Caller, Remote>>, app: Remote) {
+    this.mesh = mesh;
+    this.#callers = callers;
+    this.#app = app;
+    this.#box = boxOf(mesh);
+  }
+
+  static async up(backend: "iptables" | "nft"): Promise<Wall> {
+    const mesh = await Mesh.up([], ["--redirect", backend], ["--advertise", ADDRESS6.c]);
+    try {
+      const app = await mesh.remote("b", UID.datagrams);
+      await app.run(serve, WALL_PORTS);
+      await layCable(mesh);
+      const callers = {
+        stranger: await mesh.remote("c", UID.outside),
+        container: await mesh.hosts.remoteIn(boxOf(mesh), UID.outside),
+        neighbour: await mesh.remote("b", UID.stranger),
+        guest: await mesh.remote("a", UID.stranger),
+        client: await mesh.remote("a", UID.client),
+      };
+      const wall = new Wall(mesh, callers, app);
+      await mesh.apply(GUARDED);
+      wall.#vip = (await mesh.vipOf("vault.default.mesh")).vip4;
+      const first = {
+        caller: "client",
+        port: "http",
+        to: ADDRESS6.b,
+        word: "word-client-http-0.",
+      } as const;
+      // Few tries: conntrack keeps each refused one for 10 s, and a later call from the same port may miss the redirect.
+      const isKnown = async () => (await wall.try(first)) || Bun.sleep(1_000).then(() => false);
+      await eventually("host a knows the other address of b", isKnown, 20_000);
+      await wall.heard();
+      return wall;
+    } catch (cause) {
+      await runOrThrow(["ip", "netns", "del", boxOf(mesh)]).catch(() => undefined);
+      await mesh.down();
+      throw cause;
+    }
+  }
+
+  async down(): Promise<void> {
+    await runOrThrow(["ip", "netns", "del", this.#box]);
+    await this.mesh.down();
+  }
+
+  /** Every address by which this caller can try the port. */
+  addressesFor(caller: Caller): readonly string[] {
+    switch (caller) {
+      case "container":
+        return [BOX.host, BOX.host6, ADDRESS.b];
+      case "neighbour":
+        return ["127.0.0.1", "::1", ADDRESS.b, ADDRESS6.b];
+      case "stranger":
+        return [ADDRESS.b, ADDRESS6.b];
+      case "guest":
+      case "client":
+        return [this.#vip, ADDRESS.b, ADDRESS6.b];
+    }
+  }
+
+  attemptsOf(caller: Caller, port: PortKind): readonly Attempt[] {
+    return this.addressesFor(caller)
+      .filter((to) => port !== "undeclared" || to !== this.#vip)
+      .map((to) => ({ caller, port, to, word: `word-${caller}-${port}-${++this.#last}.` }));
+  }
+
+  /** Says the attempt's word; true if the app answered it. `isPromised`: an answer must come, however slow this machine is. */
+  async try({ caller, port, to, word }: Attempt, isPromised = false): Promise<boolean> {
+    const number = WALL_PORTS[port];
+    if (port === "udp") {
+      // Clients send again what may have got lost, as while a host's rules are mended.
+      for (let left = isPromised ? 5 : 1; left > 0; left--) {
+        const asked = [to, number, word, isPromised ? 1_000 : 400] as const;
+        if (await this.#callers[caller].run((kit, ...to) => kit.ask(...to), ...asked)) return true;
+      }
+      return false;
+    }
+    const send = port === "http" || port === "detected" ? request(word) : word;
+    const asked = { host: to, port: number, send, until: `heard ${word}` };
+    const patient = { ...asked, withinMs: isPromised ? 10_000 : 1_500 };
+    const { how } = await this.#callers[caller].run((kit, o) => kit.converse(o), patient);
+    return how === "enough";
+  }
+
+  /** Every word that has reached the app since it was asked last. */
+  heard(): Promise<readonly string[]> {
+    return this.#app.run((kit) => kit.texts.splice(0));
+  }
+
+  /** A program of b's root, such as `iptables -t nat -F`. */
+  rootOfB(command: string): Promise<Finished> {
+    return this.mesh.hosts.run("b", ["sh", "-c", command], { uid: 0 });
+  }
+}
+
+const boxOf = (mesh: Mesh): string => `${mesh.hosts.namespaceOf("b")}-box`;
+
+const request = (word: string): string =>
+  `GET /${word} HTTP/1.1\r\nhost: vault\r\nconnection: close\r\n\r\n`;
+
+async function layCable(mesh: Mesh): Promise<void> {
+  const [b, box] = [mesh.hosts.namespaceOf("b"), boxOf(mesh)];
+  const script = `
+    ip netns add ${box}
+    ip netns exec ${box} sysctl -qw net.ipv6.conf.default.accept_dad=0
+    ip link add box0 netns ${b} type veth peer name eth0 netns ${box}
+    ip -n ${b} addr add ${BOX.host}/24 dev box0
+    ip -n ${b} addr add ${BOX.host6}/64 dev box0 nodad
+    ip -n ${b} link set box0 up
+    ip -n ${box} link set lo up
+    ip -n ${box} addr add ${BOX.address}/24 dev eth0
+    ip -n ${box} addr add ${BOX.address6}/64 dev eth0 nodad
+    ip -n ${box} link set eth0 up
+    ip -n ${box} route add default via ${BOX.host}
+  `;
+  await runOrThrow(["sh", "-e"], { input: script });
+}
+
+/** Runs on b: answers on every port, and keeps the words. */
+function serve(
+  kit: import("../../support/hosts/remote-kit.ts").Kit,
+  ports: { readonly [kind: string]: number },
+): Promise<unknown> {
+  const listening = Object.entries(ports).map(([kind, port]) => {
+    if (kind === "udp") return kit.hearDatagrams(port);
+    const server = kit.createServer((socket) => {
+      let text = "";
+      socket.on("error", () => {});
+      socket.on("data", (bytes) => {
+        text += bytes.toString("latin1");
+        const word = /word-[a-z]+-[a-z]+-\d+\./.exec(text)?.[0];
+        if (word === undefined) return;
+        kit.texts.push(word);
+        text = "";
+        const body = `heard ${word}`;
+        if (kind === "http" || kind === "detected")
+          socket.end(`HTTP/1.1 200 OK\r\ncontent-length: ${body.length}\r\n\r\n${body}`);
+        else socket.end(body);
+      });
+    });
+    return new Promise<void>((resolve) => server.listen(port, "::", () => resolve()));
+  });
+  return Promise.all(listening);
+}
+
+const GUARDED = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: vault, labels: { app: vault } }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { uid: ${UID.datagrams} }
+  services:
+    - name: vault
+      ports:
+        - { port: ${WALL_PORTS.http}, protocol: HTTP }
+        - { port: ${WALL_PORTS.tcp}, protocol: TCP }
+        - { port: ${WALL_PORTS.detected} }
+        - { port: ${WALL_PORTS.udp}, protocol: UDP }
+---
+apiVersion: security.istio.io/v1
+kind: PeerAuthentication
+metadata: { name: vault }
+spec:
+  selector: { matchLabels: { app: vault } }
+  mtls: { mode: STRICT }
+---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: vault }
+spec:
+  selector: { matchLabels: { app: vault } }
+  rules:
+    - from: [{ source: { principals: ["cluster.local/ns/default/sa/client"] } }]
+`;
+
+/** Another workload on b, by which its rules change. */
+export const EXTRA = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: extra, labels: { app: extra } }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { uid: ${UID.stranger} }
+  services: [{ name: extra, ports: [{ port: ${WALL_PORTS.undeclared + 100}, protocol: TCP }] }]
+`;

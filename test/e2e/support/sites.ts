@@ -1,0 +1,235 @@
+// Two sites, each a network of its own, and a router between them that lets through what a careful operator would: from site A to site B port 15443 of
+// its two gateways, at public addresses. The config server is on the router, and takes HTTPS alone. Agents, apps and kernel are real.
+import { type ChildProcess, spawn } from "node:child_process";
+import {
+  chmodSync,
+  chownSync,
+  closeSync,
+  existsSync,
+  mkdirSync,
+  openSync,
+  readFileSync,
+  renameSync,
+  writeFileSync,
+} from "node:fs";
+import { resolve } from "node:path";
+import { type Finished, run, runOrThrow } from "../../../cli/demo/lab/shell.ts";
+import { PublicPlace } from "../../support/base/public-dir.ts";
+import {
+  type As,
+  enter,
+  eventually,
+  PREFIX,
+  removeLeftovers,
+  removeNamespace,
+} from "../../support/hosts/hosts.ts";
+import { UID } from "./ports.ts";
+
+/** A caller; gateways; hosts with the app. */
+export type SiteHost = "a" | "g1" | "g2" | "b1" | "b2";
+export const SITE_HOSTS: readonly SiteHost[] = ["a", "g1", "g2", "b1", "b2"];
+export const SITE_ADDRESS: Readonly<Record<SiteHost, string>> = {
+  a: "10.81.1.1",
+  g1: "10.81.2.1",
+  g2: "10.81.2.2",
+  b1: "10.81.2.11",
+  b2: "10.81.2.12",
+};
+export const PUBLIC = { g1: "203.0.113.1", g2: "203.0.113.2" } as const;
+const SERVER = "10.81.0.1";
+const CAPABILITIES = ["net_admin", "net_raw", "net_bind_service"];
+const EXECUTABLE = process.env["IRONMESH_EXECUTABLE"] ?? "dist/meshctl";
+
+export class Sites {
+  readonly #name = `${PREFIX}${process.pid}-9`;
+  readonly #place = new PublicPlace(this.#name);
+  readonly #children: ChildProcess[] = [];
+  readonly #meshctl: readonly string[] = existsSync(EXECUTABLE)
+    ? [this.#place.copy(EXECUTABLE, "meshctl")]
+    : [this.#place.runtime, resolve("cli/main.ts")];
+
+  /** `accounts`: that each host may hold. */
+  static async up(resources: string, accounts: Readonly<Record<SiteHost, string>>): Promise<Sites> {
+    removeLeftovers();
+    const sites = new Sites();
+    try {
+      await runOrThrow(["sh", "-e"], { input: sites.#script() });
+      await sites.#start(resources, accounts);
+    } catch (cause) {
+      for (const log of ["server", ...SITE_HOSTS]) console.error(log, sites.log(log));
+      await sites.down();
+      throw cause;
+    }
+    return sites;
+  }
+
+  async #start(resources: string, accounts: Readonly<Record<SiteHost, string>>): Promise<void> {
+    const state = this.#directoryFor("server", UID.server);
+    const words = ["server", "--state-dir", state, "--advertise", SERVER];
+    this.spawn("r", [...this.#meshctl, ...words], { uid: UID.server, log: "server" });
+    await eventually("the config server", () => /^config server /m.test(this.log("server")));
+    const caSha256 = readFileSync(`${state}/ca-sha256`, "utf8").trim();
+    const known = ["--ca-sha256", caSha256, "--token-file", `${state}/operator-token`];
+    await this.meshctl("login", `https://${SERVER}:15010`, ...known, "--context", "e2e");
+    for (const host of SITE_HOSTS) await this.#join(host, accounts[host]);
+    await this.apply(resources);
+    for (const host of SITE_HOSTS)
+      await eventually(`the agent on ${host}`, async () =>
+        (await this.#agent(host, "status")).stdout.includes("applied"),
+      );
+  }
+
+  async #join(host: SiteHost, account: string): Promise<void> {
+    const asked = ["token", "create", "--host", host, "--service-account", account];
+    const token = /im1\.[A-Za-z0-9_-]+/.exec(await this.meshctl(...asked))?.[0] ?? "";
+    const directory = this.#directoryFor(host, UID.agent);
+    const command = [...this.#meshctl, "join", "-", "--no-check", "--state-dir", directory];
+    const { code, stderr } = await this.run(host, command, { uid: UID.agent, input: token });
+    if (code !== 0) throw new Error(`host ${host} does not join: ${stderr}`);
+    const files = ["--state-dir", directory, "--admin-socket", `${directory}/admin.sock`];
+    const words = ["agent", ...files, "--workers", "1", "--access-log", "on"];
+    const as = { uid: UID.agent, capabilities: CAPABILITIES, log: host };
+    this.spawn(host, [...this.#meshctl, ...words], as);
+  }
+
+  #agent(host: SiteHost, ...words: readonly string[]): Promise<Finished> {
+    const socket = `${this.#place.directory}/${host}/admin.sock`;
+    return this.run(host, [...this.#meshctl, ...words, "--admin", socket], { uid: UID.agent });
+  }
+
+  /** Returns the process that was replaced. */
+  async upgrade(host: SiteHost): Promise<number> {
+    const { code, stdout, stderr } = await this.#agent(host, "upgrade");
+    if (code !== 0) throw new Error(`meshctl upgrade on ${host}: ${stderr}`);
+    return Number(/pid (\d+)/.exec(stdout)?.[1]);
+  }
+
+  /** From now on a successor starts so late that gossip would give its host up. */
+  delayAgents(): void {
+    const [path = ""] = this.#meshctl;
+    if (this.#meshctl.length > 1) throw new Error("this needs dist/meshctl: run `npm run build`");
+    renameSync(path, `${path}-real`);
+    const script = `#!/bin/sh\n[ "$1" != agent ] || sleep 3\nexec ${path}-real "$@"\n`;
+    writeFileSync(path, script);
+    chmodSync(path, 0o755);
+  }
+
+  get directory(): string {
+    return this.#place.directory;
+  }
+
+  /** As `meshctl config endpoints` shows them there. */
+  async endpointsAt(host: SiteHost): Promise<string> {
+    return (await this.#agent(host, "config", "endpoints")).stdout;
+  }
+  async membersAt(host: SiteHost): Promise<string> {
+    return (await this.#agent(host, "members")).stdout;
+  }
+
+  async meshctl(...words: readonly string[]): Promise<string> {
+    const env = { IRONMESH_CONFIG: `${this.#place.directory}/contexts`, IRONMESH_CONTEXT: "e2e" };
+    const ran = await this.run("r", [...this.#meshctl, ...words], { uid: 0, env });
+    if (ran.code !== 0) throw new Error(`meshctl ${words.join(" ")}: ${ran.stderr || ran.stdout}`);
+    return ran.stdout;
+  }
+
+  /** Returns when every connected agent runs it. */
+  async apply(yaml: string): Promise<void> {
+    const file = `${this.#place.directory}/resources.yaml`;
+    writeFileSync(file, yaml);
+    await this.meshctl("apply", "-f", file, "--wait");
+  }
+
+  run(
+    host: SiteHost | "r",
+    command: readonly string[],
+    as: As,
+    timeoutMs = 30_000,
+  ): Promise<Finished> {
+    const options = { env: as.env ?? {}, input: as.input ?? "", timeoutMs };
+    return run([...enter(this.#namespaceOf(host), as), ...command], options);
+  }
+
+  spawn(host: SiteHost | "r", command: readonly string[], as: As & { readonly log: string }): void {
+    const log = openSync(`${this.#place.directory}/${as.log}.log`, "a");
+    const [file = "", ...args] = [...enter(this.#namespaceOf(host), as), ...command];
+    const env = { ...process.env, ...as.env };
+    this.#children.push(spawn(file, args, { env, cwd: "/", stdio: ["ignore", log, log] }));
+    closeSync(log);
+  }
+
+  log(name: string): string {
+    const path = `${this.#place.directory}/${name}.log`;
+    return existsSync(path) ? readFileSync(path, "utf8") : "";
+  }
+
+  /** Pulls the host's cable, or plugs it in again: nobody hears of it but by silence. */
+  async cable(host: SiteHost, is: "in" | "out"): Promise<void> {
+    const link = ["ip", "-n", this.#namespaceOf("r"), "link", "set", `to-${host}`];
+    await runOrThrow([...link, ...(is === "in" ? ["master", siteOf(host)] : ["nomaster"])]);
+  }
+
+  async down(): Promise<void> {
+    for (const child of this.#children) child.kill("SIGKILL");
+    for (const host of ["r", ...SITE_HOSTS] as const) removeNamespace(this.#namespaceOf(host));
+    this.#place.remove();
+  }
+
+  #namespaceOf(host: SiteHost | "r"): string {
+    return `${this.#name}-${host}`;
+  }
+
+  #directoryFor(name: string, uid: number): string {
+    const directory = `${this.#place.directory}/${name}`;
+    mkdirSync(directory, { recursive: true, mode: 0o700 });
+    chownSync(directory, uid, uid);
+    return directory;
+  }
+
+  #script(): string {
+    const router = this.#namespaceOf("r");
+    for (const host of ["r", ...SITE_HOSTS] as const) {
+      const etc = `/etc/netns/${this.#namespaceOf(host)}`;
+      mkdirSync(etc, { recursive: true });
+      writeFileSync(`${etc}/hosts`, "127.0.0.1 localhost\n");
+      writeFileSync(`${etc}/resolv.conf`, `nameserver ${SERVER}\n`);
+    }
+    const hosts = SITE_HOSTS.map((host) => {
+      const [name, site] = [this.#namespaceOf(host), siteOf(host)];
+      return `
+        ip netns add ${name}
+        ip -n ${name} link set lo up
+        ip link add eth0 netns ${name} type veth peer name to-${host} netns ${router}
+        ip -n ${router} link set to-${host} master ${site} up
+        ip -n ${name} addr add ${SITE_ADDRESS[host]}/24 dev eth0
+        ip -n ${name} link set eth0 up
+        ip -n ${name} route add default via ${GATEWAY[site]}`;
+    });
+    const doors = (["g1", "g2"] as const).map(
+      (host) => `
+        iptables -t nat -A PREROUTING -d ${PUBLIC[host]} -p tcp --dport 15443 -j DNAT --to ${SITE_ADDRESS[host]}
+        iptables -A FORWARD -d ${SITE_ADDRESS[host]} -p tcp --dport 15443 -j ACCEPT`,
+    );
+    return `
+      ip netns add ${router}
+      ip -n ${router} link set lo up
+      ip -n ${router} addr add ${SERVER}/32 dev lo
+      for site in site-a site-b; do ip -n ${router} link add $site type bridge forward_delay 0; done
+      ip -n ${router} addr add ${GATEWAY["site-a"]}/24 dev site-a
+      ip -n ${router} addr add ${GATEWAY["site-b"]}/24 dev site-b
+      for site in site-a site-b; do ip -n ${router} link set $site up; done
+      ${hosts.join("")}
+      ip netns exec ${router} sh -e <<'END'
+        sysctl -qw net.ipv4.ip_forward=1
+        # What a bridge only switches is no business of the firewall.
+        sysctl -qew net.bridge.bridge-nf-call-iptables=0
+        iptables -P FORWARD DROP
+        iptables -A FORWARD -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT
+        iptables -A INPUT ! -i lo -p udp -j DROP
+        ${doors.join("")}
+END`;
+  }
+}
+
+const GATEWAY = { "site-a": "10.81.1.254", "site-b": "10.81.2.254" } as const;
+const siteOf = (host: SiteHost): "site-a" | "site-b" => (host === "a" ? "site-a" : "site-b");

@@ -1,0 +1,40 @@
+// A Consul and a second config server on host c of a Mesh.
+import { spawnSync } from "node:child_process";
+import { cpSync, mkdirSync } from "node:fs";
+import { ADDRESS, eventually, type Hosts } from "../../support/hosts/hosts.ts";
+import { consulExecutable } from "../../support/server/consul.ts";
+import type { Mesh } from "./mesh.ts";
+import { UID } from "./ports.ts";
+
+export const SECOND_PORT = 15_011;
+export const ON_CONSUL = ["--registry", "consul", "--consul-address", "http://127.0.0.1:8500"];
+
+export async function startConsul(hosts: Hosts): Promise<void> {
+  const command = [consulExecutable(), "agent", "-dev", "-bind=127.0.0.1", "-client=127.0.0.1"];
+  hosts.spawn("c", command, { uid: 0, log: "consul" });
+  await eventually(
+    "Consul",
+    async () => {
+      const leader = ["curl", "-s", "http://127.0.0.1:8500/v1/status/leader"];
+      return (await hosts.run("c", leader, { uid: 0 })).stdout.includes(":8300");
+    },
+    20_000,
+  );
+}
+
+export async function startSecondServer(mesh: Mesh): Promise<void> {
+  const state = mesh.stateOf("server-2");
+  mkdirSync(state, { mode: 0o700 });
+  cpSync(`${mesh.stateOf("server")}/ca`, `${state}/ca`, { recursive: true });
+  spawnSync("chown", ["-R", `${UID.server}:${UID.server}`, state]);
+  const words = ["--state-dir", state, "--advertise", ADDRESS.c, ...ON_CONSUL];
+  const listen = ["--listen", `0.0.0.0:${SECOND_PORT}`];
+  if (mesh.executable === undefined) throw new Error("run `npm run build` first");
+  const command = [mesh.executable, "server", ...words, ...listen];
+  mesh.hosts.spawn("c", command, { uid: UID.server, log: "server-2" });
+  await eventually(
+    "the second server",
+    () => /^config server /m.test(mesh.log("server-2")),
+    20_000,
+  );
+}

@@ -1,0 +1,157 @@
+// A server that is down looks down: connect() fails when and as it does without a mesh. See docs/decisions/0050-connect-fails-as-before.md.
+import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import type { ChildProcess } from "node:child_process";
+import { ADDRESS, ADDRESS6, canRun, eventually, type HostName } from "../../support/hosts/hosts.ts";
+import { Mesh } from "../support/mesh.ts";
+import { UID } from "../support/ports.ts";
+
+setDefaultTimeout(60_000);
+const can = await canRun("failed connects");
+const PORT = 7200;
+const OF_ROOT = 7210;
+const LATE = 7220;
+
+const SERVICE = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: shop }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { uid: ${UID.datagrams} }
+  services:
+    - name: shop
+      ports: [{ port: 80, targetPort: ${PORT}, protocol: TCP }]
+    - name: page
+      ports: [{ port: 80, targetPort: ${PORT + 1}, protocol: HTTP }]
+    - name: open
+      ports: [{ port: ${PORT + 2}, protocol: TCP, whileAgentIsDown: OPEN }]
+---
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: of-root }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { user: root }
+  services: [{ name: of-root, ports: [{ port: ${OF_ROOT}, protocol: TCP }, { port: ${OF_ROOT}, protocol: UDP }] }]`;
+
+const CALLERS: readonly (readonly [host: HostName, to: string, port: number])[] = [
+  ["a", "shop", 80],
+  ["a", ADDRESS.b, PORT],
+  ["a", ADDRESS6.b, PORT],
+  ["b", "127.0.0.1", PORT],
+  ["b", "shop", 80],
+  ["c", ADDRESS.b, PORT],
+  ["c", ADDRESS6.b, PORT],
+];
+
+let mesh: Mesh;
+let app: ChildProcess;
+
+beforeAll(async () => {
+  if (!can) return;
+  mesh = await Mesh.up([], [], ["--advertise", ADDRESS6.c]);
+  await mesh.apply(SERVICE);
+});
+afterAll(() => mesh?.down());
+
+async function startApp(...at: readonly string[]): Promise<void> {
+  const program = await mesh.hosts.nodeProgram(
+    new URL("../programs/listening-app.ts", import.meta.url).pathname,
+  );
+  const told = mesh.log("shop").length;
+  app = mesh.hosts.spawn("b", ["node", program, `${PORT}`, ...at], {
+    uid: UID.datagrams,
+    log: "shop",
+  });
+  await eventually("the app listens", () => mesh.log("shop").slice(told).includes("listening"));
+}
+
+async function stopApp(): Promise<void> {
+  const ended = new Promise((resolve) => app.once("exit", resolve));
+  app.kill("SIGKILL");
+  await ended;
+}
+
+/** What a client of that host comes back with, and after how many milliseconds. */
+async function dial(host: HostName, to: string, port: number): Promise<[string, number]> {
+  const startMs = performance.now();
+  const script = `exec 3<>/dev/tcp/${to}/${port} && timeout 5 cat <&3`;
+  const { stdout, stderr } = await mesh.hosts.run(host, ["bash", "-c", script], {
+    uid: UID.outside,
+  });
+  const said = /Connection refused|No route to host|reset/.exec(stderr)?.[0] ?? stderr;
+  return [stdout.trim() || said, Math.round(performance.now() - startMs)];
+}
+const dialAll = async (): Promise<string[]> =>
+  (await Promise.all(CALLERS.map((call) => dial(...call)))).map(([said]) => said);
+const all = (said: string): string[] => CALLERS.map(() => said);
+
+describe.skipIf(!can)("connect()", () => {
+  test("fails at once while nobody listens, and works as soon as somebody does", async () => {
+    expect(await dialAll()).toEqual(all("Connection refused"));
+    for (const host of ["a", "b", "c"] as const)
+      expect((await dial(host, ADDRESS.b, PORT + 2))[0]).toBe("Connection refused");
+    await startApp();
+    expect(await dialAll()).toEqual(all("hello"));
+    expect(mesh.log("shop").match(/connected/g)?.length).toBe(CALLERS.length);
+    await Bun.sleep(1_100);
+    await stopApp();
+    expect(await dialAll()).toEqual(all("Connection refused"));
+  });
+
+  for (const [where, at] of [
+    ["its own name in the mesh", "shop"],
+    ["IPv4 alone", "0.0.0.0"],
+  ] as const)
+    test(`reaches an app that listens on ${where}, and fails by IPv6`, async () => {
+      await startApp(at);
+      const expected = CALLERS.map(([, to]) => (to.includes(":") ? "Connection refused" : "hello"));
+      expect(await dialAll()).toEqual(expected);
+      await stopApp();
+    });
+  test("reaches a program of root on a host without containers, and so do datagrams", async () => {
+    const program = `require("node:net").createServer((socket) => socket.end("hello")).listen(${OF_ROOT});
+      const socket = require("node:dgram").createSocket("udp6");
+      socket.on("message", (_, { port, address }) => socket.send("hello", port, address)).bind(${OF_ROOT});`;
+    mesh.hosts.spawn("b", ["node", "-e", program], { uid: 0, log: "of-root" });
+    const isAnswered = async (host: HostName, to: string): Promise<boolean> => {
+      const script = `exec 3<>/dev/udp/${to}/${OF_ROOT}; echo >&3; timeout 1 head -c 5 <&3`;
+      const asked = mesh.hosts.run(host, ["bash", "-c", script], { uid: UID.outside });
+      return (await dial(host, to, OF_ROOT))[0] === "hello" && (await asked).stdout === "hello";
+    };
+    for (const host of ["b", "a", "c"] as const)
+      for (const to of [ADDRESS.b, ADDRESS6.b])
+        await eventually(`${host} reaches ${to}`, () => isAnswered(host, to), 3_000);
+  });
+  test("is served though its first packet got lost before the port was declared", async () => {
+    const rootOfB = (script: string) => mesh.hosts.run("b", ["sh", "-c", script], { uid: 0 });
+    const program = `require("node:net").createServer((socket) => socket.end("hello")).listen(${LATE}, () => console.log("listening"))`;
+    mesh.hosts.spawn("b", ["node", "-e", program], { uid: UID.datagrams, log: "late" });
+    await eventually("the app listens", () => mesh.log("late").includes("listening"));
+    const closed = `nft add table inet lossy && nft 'add chain inet lossy first { type filter hook prerouting priority -400; }' &&
+      nft add rule inet lossy first tcp dport ${LATE} counter drop`;
+    expect((await rootOfB(closed)).stderr).toBe("");
+    const calls = Promise.all([ADDRESS.b, ADDRESS6.b].map((to) => dial("a", to, LATE)));
+    await eventually("both were lost", async () =>
+      /packets [2-9] /.test((await rootOfB("nft list table inet lossy")).stdout),
+    );
+    const late = `\n    - { name: late, ports: [{ port: ${LATE}, protocol: TCP }] }\n---`;
+    await mesh.apply(SERVICE.replace("\n---", late));
+    expect((await rootOfB("nft delete table inet lossy")).code).toBe(0);
+    expect((await calls).map(([said]) => said)).toEqual(["hello", "hello"]);
+  });
+  test("fails as the network says when the server's host is away", async () => {
+    const asRoot = { uid: 0, capabilities: ["net_admin"] };
+    await mesh.hosts.run("b", ["ip", "link", "set", "eth0", "down"], asRoot);
+    await mesh.hosts.run("a", ["ip", "neigh", "flush", "all"], asRoot);
+    const far = [
+      [ADDRESS.b, 22], // which no mesh touches
+      [ADDRESS.b, PORT],
+      ["shop", 80],
+    ] as const;
+    const heard = await Promise.all(far.map(([to, port]) => dial("a", to, port)));
+    expect(heard.map(([said]) => said)).toEqual(far.map(() => "No route to host"));
+  });
+});

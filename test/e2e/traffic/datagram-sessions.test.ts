@@ -1,0 +1,105 @@
+// Servers that open a socket for each caller, as those of DTLS and QUIC do: callers of every kind keep their sessions.
+import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
+import type { Remote } from "../../support/hosts/remote.ts";
+import { DatagramMesh } from "../support/datagram-mesh.ts";
+import { DATAGRAMS, UID } from "../support/ports.ts";
+
+setDefaultTimeout(60_000);
+// Half a minute: test/netns/datagrams.test.ts has the rule in the fast tier.
+const isFull = process.env["IRONMESH_TIER"] === "full";
+const can = isFull && (await canRun("sessions of datagrams"));
+const PORT = 4433;
+const DTLS = 4434;
+
+// A skipped test would count as failed in CI.
+describe.each(can ? (["nft", "iptables"] as const) : [])(
+  "by %s, a server with a socket for each caller",
+  (backend) => {
+    let on: DatagramMesh;
+    let server: Remote;
+    beforeAll(async () => {
+      on = await DatagramMesh.up(backend);
+      server = await on.mesh.remote("b", UID.chat);
+      await server.run((kit, port) => kit.serveSessions(port), PORT);
+      await on.mesh.apply(SESSIONS);
+      await on.untilAnswered(on.client, { host: ADDRESS.b, port: PORT });
+    });
+    afterAll(() => on?.down());
+
+    test("hears each caller's later datagrams there: outsiders, members and programs of its own host", async () => {
+      for (const [kind, caller] of Object.entries({
+        outsider: on.outside,
+        member: on.client,
+        neighbour: on.neighbour,
+      }))
+        for (const host of [ADDRESS.b, ADDRESS6.b]) {
+          await server.run((kit) => kit.counts.clear());
+          const options = { host, port: PORT, socket: `session ${host}` };
+          // Longer ones than the MTU come in fragments.
+          for (const size of [1, 0, 1_200, 9_000, 20_000])
+            expect([kind, host, await on.send(caller, { ...options, sizes: [size] })]).toEqual([
+              ...[kind, host, [size]],
+            ]);
+          const heard = await server.run((kit) => [...kit.counts]);
+          expect([kind, host, heard]).toEqual([
+            ...[kind, host],
+            [
+              ["listener", 1],
+              ["session", 4],
+            ],
+          ]);
+        }
+      expect(await server.run((kit) => kit.texts)).toEqual([]);
+    });
+
+    test("may be OpenSSL's, whose socket is connected to the caller while DTLS still shakes hands", async () => {
+      const key = "-dtls1_2 -psk 1a2b3c4d -quiet";
+      const { hosts } = on.mesh;
+      for (const [kind, from, uid] of [
+        ["outsider", "c", UID.outside],
+        ["member", "a", UID.client],
+        ["neighbour", "b", UID.stranger],
+      ] as const) {
+        const serve = `sleep 60 | exec openssl s_server -listen -nocert -port ${DTLS} ${key}`;
+        const log = `dtls-${kind}`;
+        const dtls = hosts.spawn("b", ["sh", "-c", serve], { uid: UID.chat, log });
+        const say = `(echo I am ${kind}; sleep 0.5) | timeout 1.5 openssl s_client -connect ${ADDRESS.b}:${DTLS} ${key}`;
+        await eventually(`the ${kind} is heard`, async () => {
+          await hosts.run(from, ["sh", "-c", say], { uid });
+          return on.mesh.log(log).includes(`I am ${kind}`);
+        });
+        dtls.kill();
+      }
+    });
+
+    test("loses a caller whom a policy refuses from now on", async () => {
+      const socket = `session ${ADDRESS.b}`;
+      const ask = (caller: Remote) =>
+        on.send(caller, { host: ADDRESS.b, port: PORT, socket, sizes: [9], withinMs: 500 });
+      await on.mesh.apply(CLIENT_ONLY);
+      while ((await ask(on.outside)).length > 0) await Bun.sleep(50);
+      expect(await ask(on.client)).toEqual([9]);
+    });
+  },
+);
+
+const SESSIONS = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: sessions, labels: { app: sessions } }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { uid: ${UID.chat} }
+  services: [{ name: sessions, ports: [{ port: ${PORT}, protocol: UDP }, { port: ${DTLS}, protocol: UDP }] }]
+`;
+
+const CLIENT_ONLY = `
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: client-only }
+spec:
+  selector: { matchLabels: { app: sessions } }
+  rules: [{ from: [{ source: { principals: ["mesh.local/ns/default/sa/client"] } }] }]
+`;

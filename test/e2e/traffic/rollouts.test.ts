@@ -1,0 +1,162 @@
+// A Rollout with real agents, a real config server and apps that know nothing of it: bad versions go back before 100 of 10,000 requests
+// suffered, a good one gets them all.
+import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import type { RolloutView } from "../../../agent/api/ironmesh/rollout-status.ts";
+import { canRun, eventually } from "../../support/hosts/hosts.ts";
+import type { AskedVersions, Behaviour } from "../programs/two-versions.ts";
+import { Mesh } from "../support/mesh.ts";
+import { UID, VERSIONS } from "../support/ports.ts";
+
+setDefaultTimeout(180_000);
+const REQUESTS_MAX = 10_000;
+const SUFFERED_MAX = 100;
+const AT_ONCE = 32;
+const can = await canRun("rollouts");
+let mesh: Mesh;
+let program = "";
+let shop = "";
+
+const workload = (version: 1 | 2, uid: number, port: number): string => `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: shop-v${version}, labels: { app: shop, version: v${version} } }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { uid: ${uid} }
+  services: [{ name: shop, ports: [{ port: 80, targetPort: ${port}, protocol: HTTP }] }]
+---`;
+const SHOP = `${workload(1, UID.versionOne, VERSIONS.one)}${workload(2, UID.versionTwo, VERSIONS.two)}
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: { name: shop }
+spec:
+  host: shop
+  subsets: [{ name: v1, labels: { version: v1 } }, { name: v2, labels: { version: v2 } }]
+`;
+const rollout = (steps: string, more = "", stepDuration = "1s"): string => `
+apiVersion: ironmesh.dev/v1
+kind: Rollout
+metadata: { name: shop }
+spec:
+  from: { host: shop, subset: v1 }
+  to: { host: shop, subset: v2 }
+  steps: ${steps}
+  stepDuration: ${stepDuration}
+${more}`;
+
+beforeAll(async () => {
+  if (!can) return;
+  mesh = await Mesh.up();
+  program = await mesh.hosts.nodeProgram(
+    new URL("../programs/two-versions.ts", import.meta.url).pathname,
+  );
+  for (const [version, uid, port] of [
+    ["v1", UID.versionOne, VERSIONS.one],
+    ["v2", UID.versionTwo, VERSIONS.two],
+  ] as const)
+    mesh.hosts.spawn("b", ["node", program, "serve", version, `${port}`], { uid, log: version });
+  await mesh.apply(SHOP);
+  shop = (await mesh.vipOf("shop.default.mesh")).vip4;
+});
+afterAll(() => mesh?.down());
+
+/** Of the second version. */
+async function behave(behaviour: Behaviour): Promise<void> {
+  const url = `http://127.0.0.1:${VERSIONS.two}/behaviour`;
+  const words = ["curl", "-sf", "-X", "PUT", "-d", JSON.stringify(behaviour), url];
+  await eventually(
+    "the second version",
+    async () => (await mesh.hosts.run("b", words, { uid: UID.versionTwo })).code === 0,
+  );
+}
+
+async function ask(count: number): Promise<AskedVersions> {
+  const words = [shop, "80", `${count}`, `${AT_ONCE}`, "shop"];
+  const ran = await mesh.hosts.run(
+    "a",
+    ["node", program, "ask", ...words],
+    { uid: UID.client },
+    120_000,
+  );
+  if (ran.code !== 0) throw new Error(`the client: ${ran.stderr}`);
+  return JSON.parse(ran.stdout) as AskedVersions;
+}
+
+async function status(): Promise<RolloutView | undefined> {
+  const [one] = JSON.parse(await mesh.meshctl("rollout", "status", "shop", "-o", "json"));
+  return one;
+}
+
+const isFull = process.env["IRONMESH_TIER"] === "full";
+
+describe.skipIf(!can)(`of ${REQUESTS_MAX} requests`, () => {
+  test.each<[string, Behaviour]>([
+    ["always fails", { failing: 100, ms: 80 }],
+    ...(isFull ? [["fails 5 %", { failing: 5, ms: 80 }] as [string, Behaviour]] : []), // takes 13 s
+    ["is three times slower", { failing: 0, ms: 240 }],
+  ])("less than 100 suffer by a version that %s, then it gets none", async (_what, behaviour) => {
+    await behave(behaviour);
+    await mesh.apply(rollout("[10, 50]", `  stepRequests: ${100 + behaviour.failing}\n`));
+    let [asked, byNew, suffered] = [0, 0, 0];
+    while ((await status())?.phase === "running" && asked < REQUESTS_MAX) {
+      const { answers, failures } = await ask(500);
+      asked += 500;
+      byNew += answers["v2"] ?? 0;
+      suffered = behaviour.failing > 0 ? suffered + failures : byNew;
+    }
+    console.log(`${JSON.stringify(behaviour)}: of ${asked}, v2 got ${byNew}, ${suffered} suffered`);
+    expect(suffered).toBeWithin(1, SUFFERED_MAX);
+    expect(await status()).toMatchObject({ phase: "returned", weight: 0 });
+    expect((await ask(300)).answers).toEqual({ v1: 300 });
+  });
+
+  test("a good version gets them all in the end", async () => {
+    await behave({ failing: 0, ms: 80 });
+    await mesh.apply(rollout("[10, 50]", "  stepRequests: 50\n"));
+    let failed = 0;
+    await eventually(
+      "all requests for the new version",
+      async () => {
+        failed += (await ask(500)).failures;
+        return (await status())?.phase === "done";
+      },
+      60_000,
+    );
+    expect(await ask(300)).toEqual({ answers: { v2: 300 }, failures: 0 });
+    expect(failed).toBe(0);
+  });
+
+  test("clients with a cookie keep their version, also after the server restarted in the middle", async () => {
+    await mesh.apply(rollout("[50]", "  cookie: group\n", "1h"));
+    const open = async (cookie: string) => {
+      const to = ["--resolve", `shop:80:${shop}`, "http://shop/"];
+      const { body } = await mesh.curl("-i", ...(cookie === "" ? [] : ["-b", cookie]), ...to);
+      return { version: body.slice(-2), cookie: /set-cookie: (group=\w+);/.exec(body)?.[1] ?? "" };
+    };
+    const clients = await Promise.all(Array.from({ length: 12 }, () => open("")));
+    expect(new Set(clients.map(({ version }) => version))).toEqual(new Set(["v1", "v2"]));
+    const lookAgain = async () => {
+      for (const { cookie, version } of clients)
+        expect(await open(cookie)).toEqual({ version, cookie: "" });
+    };
+    await lookAgain();
+    const before = await status();
+    await mesh.kill("server");
+    await lookAgain();
+    mesh.startServer();
+    const after = await eventually("the server again, and what agents saw", async () => {
+      const found = await status().catch(() => undefined);
+      return (found?.now.requests ?? 0) > 0 && found;
+    });
+    const { sinceMs, weight, phase } = after;
+    expect({ sinceMs, weight, phase }).toEqual({
+      ...{ sinceMs: before?.sinceMs ?? 0, weight: 50, phase: "running" },
+    });
+    await lookAgain();
+    await mesh.meshctl("rollout", "promote", "shop");
+    // Each data thread has it a moment after the first.
+    await eventually("the new version for all", async () => (await ask(100)).answers["v2"] === 100);
+    expect((await ask(100)).answers).toEqual({ v2: 100 });
+  });
+});

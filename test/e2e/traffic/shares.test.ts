@@ -1,0 +1,258 @@
+// A caller that opens more silent connections than an agent may have keeps nobody else out, whoever it is; and what others have open,
+// however idle, lives on.
+import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import {
+  MESH_ALPN_OPAQUE_FRAMED,
+  MESH_ALPN_STREAMS,
+} from "../../../agent/api/session/mesh-wire.ts";
+import { ADDRESS, canRun } from "../../support/hosts/hosts.ts";
+import type { Remote } from "../../support/hosts/remote.ts";
+import { type Member, Mesh } from "../support/mesh.ts";
+import { BACKEND, UID } from "../support/ports.ts";
+
+setDefaultTimeout(120_000);
+const LIMIT = 300;
+const SILENT = 400;
+const REQUESTS = 30;
+const RAW = `${BACKEND.echo}.raw.backend.default.ironmesh`;
+const isFull = process.env["IRONMESH_TIER"] === "full";
+const can = await canRun("shares of callers");
+let mesh: Mesh;
+/** Processes: the client's workload on a, one of no workload there, and one on c, which has no agent. */
+let client: Remote;
+let stranger: Remote;
+let outside: Remote;
+let web = "";
+let raw = "";
+
+beforeAll(async () => {
+  if (!can) return;
+  mesh = await Mesh.up([], ["--connections-max", `${LIMIT}`]);
+  client = await mesh.remote("a", UID.client);
+  stranger = await mesh.remote("a", UID.stranger);
+  outside = await mesh.remote("c", UID.outside);
+  web = (await mesh.vipOf("web.default.mesh")).vip4;
+  raw = (await mesh.vipOf("raw.default.mesh")).vip4;
+});
+afterAll(() => mesh?.down());
+
+/** Connections that say nothing, held until release(). Returns when each is connected or refused. */
+const hold = (by: Remote, host: string, port: number): Promise<void> =>
+  by.run(
+    async (kit, to, at, count) => {
+      const all = Array.from({ length: count }, (_, i) => {
+        const socket = kit.connect(at, to);
+        kit.sockets.set(`silent${i}`, socket);
+        socket.on("error", () => {});
+        return new Promise<void>((resolve) => {
+          socket.once("connect", () => resolve());
+          socket.once("close", () => resolve());
+        });
+      });
+      await Promise.all(all);
+    },
+    host,
+    port,
+    SILENT,
+  );
+
+/** The same over the mesh, as a joined host whose root is hostile could. */
+const holdMesh = (by: Remote, alpn: string): Promise<number> =>
+  by.run(
+    async (kit, options, protocol, count) => {
+      let proven = 0;
+      for (let from = 0; from < count; from += 20) {
+        const some = Array.from({ length: 20 }, (_, i) => {
+          const socket = kit.connectTls({ ...options, ALPNProtocols: [protocol] });
+          kit.sockets.set(`silent${from + i}`, socket);
+          socket.on("error", () => {});
+          return new Promise<void>((resolve) => {
+            socket.once("secureConnect", () => {
+              proven++;
+              resolve();
+            });
+            socket.once("close", () => resolve());
+          });
+        });
+        await Promise.all(some);
+      }
+      return proven;
+    },
+    {
+      host: ADDRESS.b,
+      port: 15_008,
+      servername: RAW,
+      minVersion: "TLSv1.3" as const,
+      rejectUnauthorized: false,
+      key: mesh.clientKey().keyPem,
+      cert: mesh.clientKey().certificates.join("\n"),
+    },
+    alpn,
+    SILENT,
+  );
+
+const release = (by: Remote): Promise<void> =>
+  by.run((kit) => {
+    for (const socket of kit.sockets.values()) socket.destroy();
+    kit.sockets.clear();
+  });
+
+/** New connections one after the other: requests, and opaque ones, each of which has a TLS connection of its own between hosts. */
+const exchanges = (by: Remote) =>
+  by.run(
+    async (kit, http, tcp, count) => {
+      const heard: string[] = [];
+      let slowestMs = 0;
+      for (let i = 0; i < count; i++) {
+        const send = "GET /status/200 HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n";
+        const one = await kit.converse({ host: http, port: 80, send });
+        const two = await kit.converse({ host: tcp, port: 9000, send: "hello", until: "hello" });
+        heard.push(`${one.text.slice(9, 12)} ${two.how}`);
+        slowestMs = Math.max(slowestMs, one.ms, two.ms);
+      }
+      return { heard: [...new Set(heard)], slowestMs };
+    },
+    web,
+    raw,
+    REQUESTS,
+  );
+
+/** Longer than others need to fill the limit and to be served. */
+const POLL_MS = isFull ? 15_000 : 1_500;
+
+/** What nobody may lose: a long poll, a stream of events between two events, and pooled connections that wait for their next use. */
+const begin = (by: Remote): Promise<void> =>
+  by.run(
+    async (kit, http, tcp, pollMs) => {
+      const open = (name: string, host: string, port: number, text: string, until: string) =>
+        new Promise<void>((resolve, reject) => {
+          const socket = kit.connect(port, host);
+          kit.sockets.set(name, socket);
+          if (text !== "") socket.write(text);
+          if (until === "") resolve();
+          socket.on("data", (bytes) => {
+            kit.texts.push(`${name} ${bytes}`);
+            if (`${bytes}`.includes(until)) resolve();
+          });
+          socket.on("error", reject);
+          socket.on("close", () => kit.texts.push(`${name} closed`));
+        });
+      const post = "POST /echo HTTP/1.1\r\nhost: web\r\ntransfer-encoding: chunked\r\n\r\n";
+      const poll = `GET /slow/${pollMs} HTTP/1.1\r\nhost: web\r\n\r\n`;
+      await open("poll", http, 80, poll, "");
+      await open("events", http, 80, `${post}3\r\none\r\n`, "one");
+      await open("kept", http, 80, "GET /status/200 HTTP/1.1\r\nhost: web\r\n\r\n", "200");
+      await open("asked", tcp, 9000, "hello", "hello");
+      await open("greeted", tcp, 9010, "", "\n");
+      await kit.sleep(200);
+      kit.texts.length = 0;
+    },
+    web,
+    raw,
+    POLL_MS,
+  );
+/** What it hears if it lost nothing. */
+const WHOLE = ["poll HTTP/1.1 200", "two", "HTTP/1.1 201", "asked again"];
+const finish = (by: Remote): Promise<string[]> =>
+  by.run(async (kit, whole) => {
+    kit.sockets.get("events")?.write("3\r\ntwo\r\n");
+    kit.sockets.get("kept")?.write("GET /status/201 HTTP/1.1\r\nhost: web\r\n\r\n");
+    kit.sockets.get("asked")?.write("again");
+    const isWhole = (): boolean => whole.every((told) => kit.texts.join("\n").includes(told));
+    for (let i = 0; i < 400 && !isWhole(); i++) await kit.sleep(50);
+    const texts = kit.texts.splice(0);
+    for (const socket of kit.sockets.values()) socket.removeAllListeners("close").destroy();
+    kit.sockets.clear();
+    return texts;
+  }, WHOLE);
+
+async function keepNobodyOut(
+  at: Member,
+  greedy: Remote,
+  fill: () => Promise<unknown>,
+  others: readonly Remote[],
+): Promise<void> {
+  const [first] = others;
+  if (first === undefined) throw new Error("somebody must be kept out");
+  await begin(first);
+  const dropped = await mesh.metric(at, "ironmesh_connections_dropped_total");
+  await fill();
+  for (const other of others) {
+    const { heard, slowestMs } = await exchanges(other);
+    console.log(
+      `${2 * REQUESTS} connections of others: the slowest took ${Math.round(slowestMs)} ms`,
+    );
+    expect(heard).toEqual(["200 enough"]);
+  }
+  const texts = (await finish(first)).join("\n");
+  expect(texts).not.toContain("closed");
+  for (const told of WHOLE) expect(texts).toContain(told);
+  await release(greedy);
+  const now = await mesh.metric(at, "ironmesh_connections_dropped_total");
+  console.log(`${now - dropped} silent connections were dropped`);
+}
+
+const inFull: typeof test | (() => void) = isFull ? test : () => {};
+
+describe.skipIf(!can)(`${SILENT} silent connections, of ${LIMIT} that an agent may have,`, () => {
+  inFull("of a program of no workload keep no workload of its host out", () =>
+    keepNobodyOut("a", stranger, () => hold(stranger, web, 80), [client]),
+  );
+
+  test("of a workload keep no other program of its host out", () =>
+    keepNobodyOut("a", client, () => hold(client, raw, 9000), [stranger]));
+
+  test("of a stranger on the network keep no host of the mesh out", () =>
+    keepNobodyOut("b", outside, () => hold(outside, ADDRESS.b, BACKEND.http), [client, stranger]));
+
+  inFull("of a joined host keep no other host out", () =>
+    keepNobodyOut("b", outside, () => holdMesh(outside, MESH_ALPN_OPAQUE_FRAMED), [client]),
+  );
+
+  inFull("of a joined host that never asks for a stream keep no other host out", () =>
+    keepNobodyOut("b", outside, () => holdMesh(outside, MESH_ALPN_STREAMS), [client]),
+  );
+
+  inFull("that never begin their TLS handshake keep no host of the mesh out", () =>
+    keepNobodyOut("b", outside, () => hold(outside, ADDRESS.b, 15_008), [client]),
+  );
+
+  inFull("of which every one has had its answer, keep no other user of the host out", async () => {
+    const used = await stranger.run(
+      async (kit, host, count) => {
+        let answered = 0;
+        for (let i = 0; i < count; i++) {
+          const socket = kit.connect(80, host);
+          kit.sockets.set(`used${i}`, socket);
+          socket.on("error", () => {});
+          socket.write("GET /status/200 HTTP/1.1\r\nhost: web\r\n\r\n");
+          await new Promise<void>((resolve) => {
+            socket.once("data", () => resolve(void answered++));
+            socket.once("close", () => resolve());
+          });
+        }
+        return answered;
+      },
+      web,
+      SILENT,
+    );
+    expect(used).toBeWithin(LIMIT, LIMIT + LIMIT / 8 + 1);
+    const other = await mesh.remote("a", UID.outside);
+    for (const one of [other, client]) expect((await exchanges(one)).heard).toEqual(["200 enough"]);
+    await release(stranger);
+  });
+
+  inFull("are told once a minute in words that name the caller", () => {
+    const told = (host: Member): string[] =>
+      mesh.log(`agent-${host}`).match(/"caller":"[^"]+"/g) ?? [];
+    for (const caller of [
+      `programs of no workload (uid ${UID.stranger})`,
+      "workload default/client",
+    ])
+      expect(told("a").join()).toContain(caller);
+    expect(told("b").join()).toContain(`${ADDRESS.c} (outside of the mesh)`);
+    expect(told("b").join()).toContain(`host ${ADDRESS.c} (spiffe://`);
+    expect(mesh.log("agent-a")).not.toContain("a bug of ours");
+    expect(mesh.log("agent-b")).not.toContain("a bug of ours");
+  });
+});

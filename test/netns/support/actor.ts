@@ -1,0 +1,659 @@
+// A process of the namespace tests: listens, dials and asks as it is told on stdin, one JSON object a line, and answers each
+// with one line. It runs as whatever user it was started as.
+import { randomInt } from "node:crypto";
+import { createSocket, type Socket as UdpSocket } from "node:dgram";
+import { connect, createServer, type Socket } from "node:net";
+import { createInterface } from "node:readline";
+import { decode, encode, streamEncode } from "dns-packet";
+import { SILENT_LOG } from "../../../agent/base/log.ts";
+import type { AppCall } from "../../../agent/base/net/datagrams.ts";
+import type { StreamHandler } from "../../../agent/base/net/net.ts";
+import { writeSockaddr } from "../../../agent/os/loop/address.ts";
+import { Loop } from "../../../agent/os/loop/loop.ts";
+import { connectTcp } from "../../../agent/os/loop/socket.ts";
+import { ConntrackSocket } from "../../../agent/os/netlink/conntrack-socket.ts";
+import { KernelRules } from "../../../agent/os/netlink/kernel-rules.ts";
+import { NetfilterStandby } from "../../../agent/os/netlink/netfilter-timer.ts";
+import { isLocalAddress } from "../../../agent/os/netlink/route.ts";
+import { RouteSocket } from "../../../agent/os/netlink/route-socket.ts";
+import { hostRunner } from "../../../agent/os/process/exec.ts";
+import { mapArena } from "../../../agent/os/sys/ffi.ts";
+import {
+  AF_INET,
+  AF_INET6,
+  MSG_NOSIGNAL,
+  openLibc,
+  SOCK_DGRAM,
+  SOCK_FLAGS,
+  SOCK_RAW,
+  SOCK_STREAM,
+  SOL_SOCKET,
+} from "../../../agent/os/sys/libc.ts";
+import { RedirectedCalls } from "../../../agent/os/tcp/original-destinations.ts";
+import { TcpStream } from "../../../agent/os/tcp/tcp.ts";
+import { listenOn, type TcpAcceptor } from "../../../agent/os/tcp/tcp-listener.ts";
+import { AppDials } from "../../../agent/os/tcp/transparent-dial.ts";
+import { OsDatagrams } from "../../../agent/os/udp/datagram-network.ts";
+import { ForwardSocket } from "../../../agent/os/udp/dns-sockets.ts";
+import { RawAnswers } from "../../../agent/os/udp/raw-sender.ts";
+import { openTransparent, UdpListener } from "../../../agent/os/udp/udp-listener.ts";
+import { NameServer } from "../../../agent/proxy/dns/server.ts";
+import { forwardOverTcp, NameStreams } from "../../../agent/proxy/dns/tcp-server.ts";
+import { DnsLease } from "../../../agent/redirect/dns-lease.ts";
+import { remindConntrack } from "../../../agent/redirect/guard/conntrack-restore.ts";
+import type { RedirectPlan } from "../../../agent/redirect/plan/plan.ts";
+import { answerDatagrams } from "../../../agent/thread/dns.ts";
+import { APP_PORT } from "./redirect-plan.ts";
+
+/** How long a datagram's answer may take on a busy machine. */
+const ANSWER_MS = 2_000;
+
+type Order = { act: string } & Record<string, unknown>;
+const seen: Record<string, number> = {};
+let loop: Loop | undefined;
+let redirected: RedirectedCalls | undefined;
+const held = new Map<string, Socket | UdpSocket>();
+
+async function ourLoop(): Promise<Loop> {
+  if (loop === undefined) {
+    loop = new Loop();
+    await loop.start();
+  }
+  return loop;
+}
+
+const note = (what: string): void => {
+  seen[what] = (seen[what] ?? 0) + 1;
+};
+
+/** Listens as the agent does, and notes `PORT <- ORIGINAL DESTINATION`. */
+/** `asIs`: also connections that TPROXY leads there, noted as `own`. `echoes`: they stay open, and each is answered by what it said and where it was going. */
+async function listenRedirected({ address, port, resets, asIs, echoes }: Order): Promise<unknown> {
+  const own = await ourLoop();
+  const acceptor: TcpAcceptor = {
+    onAccept(stream, original) {
+      const how = original?.isOwn === true ? "own " : "";
+      note(`${port} <- ${how}${original?.address}:${original?.port}`);
+      if (echoes === true) redirected ??= new RedirectedCalls(own);
+      redirected?.note(stream, original);
+      if (echoes === true) {
+        stream.handler = echoWith(` at ${port} for ${original?.port}`);
+      } else if (resets === true) stream.reset();
+      else stream.close();
+    },
+  };
+  const ownPort = asIs === true ? (port as number) : undefined;
+  listenOn(own, address as string, port as number, acceptor, ownPort);
+  return "listening";
+}
+
+const echoWith = (suffix: string): StreamHandler => ({
+  onData: (stream, bytes, start, end) => {
+    const said = new TextDecoder().decode(bytes.subarray(start, end));
+    const answer = new TextEncoder().encode(`${said}${suffix}`);
+    stream.write(answer, 0, answer.length);
+  },
+  onEnd: (stream) => stream.close(),
+  onOpen() {},
+  onWritable() {},
+  onClose() {},
+});
+
+/** Takes datagrams as the agent does, notes `udp PORT <- ORIGINAL DESTINATION`, and sends each back as if from there. */
+async function listenDatagrams({ address, port }: Order): Promise<unknown> {
+  const own = await ourLoop();
+  const answers = new RawAnswers(own);
+  const at = address as string;
+  const opened = openTransparent(own, at, port as number);
+  if (!opened.ok) throw new Error(`${at} ${port}: ${opened.error}`);
+  new UdpListener(own, opened.value, at.includes(":"), {
+    onDatagram({ from, to, bytes, start, end }) {
+      note(`udp ${port} <- ${to.address}:${to.port}`);
+      answers.answerer(to, from).send(bytes, start, end);
+    },
+  });
+  return "listening";
+}
+
+/** Sends a datagram to an app as the agent does for a caller at `from`. Resolves with the app's answer. */
+async function callApp({ address, port, from, fromPort }: Order): Promise<unknown> {
+  const own = await ourLoop();
+  const datagrams = new OsDatagrams(own, new AppDials(own, true));
+  const call = { address, port, from, fromPort } as AppCall;
+  return new Promise((resolve) => {
+    const timer = setTimeout(() => end("silence"), 500);
+    const socket = datagrams.callApp(call, {
+      onDatagram: (bytes, start, to) => end(new TextDecoder().decode(bytes.subarray(start, to))),
+      onRefused: () => end("refused"),
+      onNotSent: () => end("not sent"),
+    });
+    const end = (outcome: string): void => {
+      clearTimeout(timer);
+      if (typeof socket !== "string") socket.close();
+      resolve(outcome);
+    };
+    if (typeof socket === "string") end(socket);
+    else socket.send(new TextEncoder().encode("who"), 0, 3);
+  });
+}
+
+let kept: { readonly dials: AppDials; readonly clock: { nowMs: number } } | undefined;
+
+/** The address from which one and the same AppDials would call, after its clock went on by `laterMs`. */
+async function dialsFrom({ address, from, laterMs }: Order): Promise<unknown> {
+  if (kept === undefined) {
+    const own = await ourLoop();
+    const clock = { nowMs: 0 };
+    const { libc, arena } = own;
+    const stopped = { libc, arena, at: (at: number) => own.at(at), nowMs: () => clock.nowMs };
+    kept = { dials: new AppDials(stopped as Loop, true), clock };
+  }
+  kept.clock.nowMs += laterMs as number;
+  const seen = kept.dials.from(from as string, 0, address as string);
+  return seen === undefined ? "nowhere" : `${seen.isBorrowed ? "borrowed" : "own"} ${seen.address}`;
+}
+
+/** As callApp(), by TCP: says something, and resolves with what the app answers. */
+async function callAppByTcp({ address, port, from }: Order): Promise<unknown> {
+  const own = await ourLoop();
+  const target = { is: "plain", address: address as string, port: port as number } as const;
+  const seen = new AppDials(own, true).from(from as string, 0, target.address);
+  const fd = connectTcp(own, target.address, target.port, seen);
+  if (!fd.ok) return fd.error;
+  return new Promise((resolve) => {
+    const timer = setTimeout(() => end("silence"), 500);
+    const stream = new TcpStream(
+      own,
+      fd.value,
+      {
+        onOpen: () => void stream.write(new TextEncoder().encode("who"), 0, 3),
+        onData: (_, bytes, start, to) => end(new TextDecoder().decode(bytes.subarray(start, to))),
+        onClose: (_, reason) => end(JSON.stringify(reason)),
+        onEnd() {},
+        onWritable() {},
+      },
+      target,
+      true,
+    );
+    const end = (outcome: string): void => {
+      clearTimeout(timer);
+      resolve(outcome);
+      stream.reset();
+    };
+  });
+}
+
+/** Accepts one connection at `port`, disconnects its socket and calls `address` by it: the socket keeps what it took over from its caller. */
+async function useAgain({ port, address, to }: Order): Promise<string> {
+  const libc = openLibc();
+  const { base, bytes, words } = mapArena(4_096);
+  const socket = libc.socket(AF_INET6, SOCK_STREAM | SOCK_FLAGS, 0);
+  libc.bind(socket, base, writeSockaddr(bytes, 0, "::", port as number));
+  libc.listen(socket, 1);
+  const within = async (act: () => number): Promise<number> => {
+    let result = act();
+    for (let waitedMs = 0; result < 0 && waitedMs < 1_000; waitedMs += 10) {
+      await new Promise((resolve) => setTimeout(resolve, 10));
+      result = act();
+    }
+    return result;
+  };
+  words[64] = 128;
+  const fd = await within(() => libc.accept4(socket, base + 512, base + 256, SOCK_FLAGS));
+  libc.close(socket);
+  if (fd < 0) return "nobody came";
+  bytes.fill(0, 0, 28); // AF_UNSPEC
+  libc.connect(fd, base, 28);
+  libc.bind(fd, base, writeSockaddr(bytes, 0, address as string, 0));
+  libc.connect(fd, base, writeSockaddr(bytes, 0, to as string, APP_PORT));
+  bytes.set(new TextEncoder().encode("heard"), 512);
+  await within(() => libc.send(fd, base + 512, 5, MSG_NOSIGNAL));
+  const got = await within(() => libc.recv(fd, base + 1_024, 64, 0));
+  libc.close(fd);
+  return got > 0 ? new TextDecoder().decode(bytes.slice(1_024, 1_024 + got)) : "silence";
+}
+
+/** Servers that wait for an answer of their own now: two that echo each other's echoes would never end. */
+const asking = new Set<UdpSocket>();
+
+/** An ordinary server of datagrams that notes them, and echoes, or says whom it sees. */
+function echoDatagrams({ port, address = "::" }: Order): Promise<unknown> {
+  const socket = createSocket((address as string).includes(":") ? "udp6" : "udp4");
+  socket.on("message", (bytes, from) => {
+    if (asking.has(socket)) return;
+    note(`udp ${port}`);
+    const isAskedWho = bytes.toString() === "who";
+    socket.send(isAskedWho ? from.address : bytes, from.port, from.address);
+  });
+  held.set(`udp ${port}`, socket);
+  return new Promise((resolve) => {
+    socket.on("error", (error) => resolve(error.message));
+    socket.bind(port as number, address as string, () => {
+      socket.setBroadcast(true);
+      resolve("listening");
+    });
+  });
+}
+
+/** As servers of DTLS and QUIC have one for each client: at the server's port, connected to the client. */
+function openSession({ address, port, to, toPort }: Order): Promise<unknown> {
+  const socket = createSocket((address as string).includes(":") ? "udp6" : "udp4");
+  socket.on("message", () => note(`session ${address}`));
+  held.set("session", socket);
+  return new Promise((resolve) => {
+    socket.on("error", (error) => resolve(error.message));
+    socket.bind(port as number, address as string, () =>
+      socket.connect(toPort as number, to as string, () => resolve("connected")),
+    );
+  });
+}
+
+function endSession({ address }: Order): string {
+  (held.get("session") as UdpSocket).close();
+  return `ended, ${seen[`session ${address}`] ?? 0} heard`;
+}
+
+/** One datagram there and back within half a second; `by` names a server's socket to send from. Unless `by` is given it is a connected
+ *  socket, so an answer from elsewhere is not heard. */
+function datagram({ address, port, text, by }: Order): Promise<unknown> {
+  const isIpv6 = (address as string).includes(":");
+  const known = held.get(by as string) as UdpSocket | undefined;
+  return new Promise((resolve) => {
+    const socket = known ?? createSocket(isIpv6 ? "udp6" : "udp4");
+    const end = (outcome: string): void => {
+      clearTimeout(timer);
+      if (known === undefined) socket.close();
+      asking.delete(socket);
+      resolve(outcome);
+    };
+    const timer = setTimeout(() => end("silence"), ANSWER_MS);
+    const answered = (bytes: Buffer, from: { address: string; port: number }): void =>
+      end(isFrom(from) ? bytes.toString() : `answered by ${from.address} port ${from.port}`);
+    const isFrom = (from: { address: string; port: number }): boolean =>
+      from.port === port && from.address.replace(/^::ffff:/, "") === address;
+    socket.once("message", answered);
+    if (known !== undefined) {
+      asking.add(socket);
+      socket.send(
+        text as string,
+        port as number,
+        isIpv6 ? (address as string) : `::ffff:${address}`,
+      );
+      return;
+    }
+    socket.once("error", (error: NodeJS.ErrnoException) => end(error.code ?? "error"));
+    socket.connect(port as number, address as string, () => socket.send(text as string));
+  });
+}
+
+/** One datagram to everybody on a network: a broadcast or multicast address. No answer is awaited. */
+function shout({ address, port, text }: Order): Promise<unknown> {
+  const socket = createSocket((address as string).includes(":") ? "udp6" : "udp4");
+  return new Promise((resolve) => {
+    socket.bind(() => {
+      socket.setBroadcast(true);
+      socket.send(text as string, port as number, address as string, (error) => {
+        // An echo to a closed socket causes an ICMP error, and Bun then fails the server's next send.
+        setTimeout(() => socket.close(), ANSWER_MS);
+        resolve(error?.message ?? "sent");
+      });
+    });
+  });
+}
+
+/** An ordinary server that notes what it reads, and echoes. */
+function listenPlain({ address, port }: Order): Promise<unknown> {
+  return new Promise((resolve) => {
+    const server = createServer((socket) => {
+      note(`accepted ${port}`);
+      socket.on("error", () => {});
+      socket.on("data", (data) => socket.write(data));
+    });
+    server.on("error", (error) => resolve(error.message));
+    server.listen(port as number, address as string, () => resolve("listening"));
+  });
+}
+
+function dialOnce(address: string, port: number): Promise<string> {
+  return new Promise((resolve) => {
+    const socket = connect(port, address);
+    const end = (outcome: string): void => {
+      clearTimeout(timer);
+      socket.destroy();
+      resolve(outcome);
+    };
+    const timer = setTimeout(() => end("timeout"), 700);
+    socket.on("connect", () => {
+      socket.write("x");
+      end("connected");
+    });
+    socket.on("error", (error: NodeJS.ErrnoException) => end(error.code ?? "error"));
+  });
+}
+
+/** Connects, sends and closes at once, many times; counts the outcomes. */
+async function dial({ address, port, times = 1 }: Order): Promise<unknown> {
+  const outcomes: Record<string, number> = {};
+  const one = async (): Promise<void> => {
+    const outcome = await dialOnce(address as string, port as number);
+    outcomes[outcome] = (outcomes[outcome] ?? 0) + 1;
+  };
+  for (let left = times as number; left > 0; left -= 25) {
+    await Promise.all(Array.from({ length: Math.min(25, left) }, one));
+  }
+  return outcomes;
+}
+
+/** A session that stays, as SSH does. `from`: its own port. */
+function hold({ name, address, port, from }: Order): Promise<unknown> {
+  return new Promise((resolve) => {
+    const ends = { port: port as number, host: address as string };
+    const options = from === undefined ? ends : { ...ends, localPort: from as number };
+    const socket = connect(options, () => resolve("connected"));
+    socket.on("error", (error) => resolve(error.message));
+    held.set(name as string, socket);
+  });
+}
+
+/** Both directions of the held session, within a second. */
+function exchange({ name, text }: Order): Promise<unknown> {
+  const socket = held.get(name as string) as Socket;
+  return new Promise((resolve) => {
+    const timer = setTimeout(() => resolve("silence"), 1_000);
+    socket.once("data", (data) => {
+      clearTimeout(timer);
+      resolve(data.toString());
+    });
+    socket.write(text as string);
+  });
+}
+
+const answerOf = (message: Uint8Array): string => {
+  const packet = decode(Buffer.from(message));
+  const first = packet.answers?.[0];
+  return first !== undefined && "data" in first
+    ? String(first.data)
+    : `no answer (${packet.flags ?? 0})`;
+};
+
+/** A query over UDP; `name` keeps the socket for the next one. Connected, so an answer from elsewhere is not heard. */
+function query({
+  socket: name,
+  server,
+  question,
+  type = "A",
+  withinMs = 700,
+}: Order): Promise<unknown> {
+  const isIpv6 = (server as string).includes(":");
+  const known = held.get(name as string) as UdpSocket | undefined;
+  return new Promise((resolve) => {
+    const socket = known ?? createSocket(isIpv6 ? "udp6" : "udp4");
+    if (typeof name === "string") held.set(name, socket);
+    const id = randomInt(65_536);
+    const end = (outcome: string): void => {
+      clearTimeout(timer);
+      socket.removeAllListeners("message");
+      socket.removeAllListeners("error");
+      socket.on("error", () => {});
+      if (name === undefined) socket.close();
+      resolve(outcome);
+    };
+    const timer = setTimeout(() => end("silence"), withinMs as number);
+    socket.on("message", (message, from) => {
+      if (message.readUInt16BE(0) === id)
+        end(from.address === server ? answerOf(message) : `answered by ${from.address}`);
+    });
+    socket.on("error", (error: NodeJS.ErrnoException) => end(error.code ?? "error"));
+    const message = encode({
+      type: "query",
+      id,
+      flags: 256,
+      questions: [{ name: question as string, type: type as "A" }],
+    });
+    if (known === undefined) socket.connect(53, server as string, () => socket.send(message));
+    else socket.send(message);
+  });
+}
+
+function queryTcp({ server, question, type = "A" }: Order): Promise<unknown> {
+  return new Promise((resolve) => {
+    const socket = connect(53, server as string);
+    let got = Buffer.alloc(0);
+    const timer = setTimeout(() => resolve("silence"), 3_000);
+    socket.on("connect", () => {
+      socket.write(
+        streamEncode({
+          type: "query",
+          id: 7,
+          flags: 256,
+          questions: [{ name: question as string, type: type as "A" }],
+        }),
+      );
+    });
+    socket.on("data", (data: Buffer) => {
+      got = Buffer.concat([got, data]);
+      if (got.length < 2 || got.length < 2 + got.readUInt16BE(0)) return;
+      clearTimeout(timer);
+      resolve(answerOf(got.subarray(2)));
+      socket.destroy();
+    });
+    socket.on("error", (error: NodeJS.ErrnoException) => resolve(error.code ?? "error"));
+  });
+}
+
+/** The world's resolver: every name is `data`, over UDP and TCP. */
+async function resolver({ addresses, data }: Order): Promise<unknown> {
+  const reply = (message: Buffer): Buffer => {
+    const { id, questions } = decode(message);
+    const name = questions?.[0]?.name ?? "";
+    note(`resolved ${name}`);
+    return encode({
+      type: "response",
+      id: id ?? 0,
+      flags: 0x180,
+      questions: questions ?? [],
+      answers: [{ type: "A", name, ttl: 1, data: data as string }],
+    });
+  };
+  for (const address of addresses as string[]) {
+    const udp = createSocket(address.includes(":") ? "udp6" : "udp4");
+    udp.on("message", (message, from) => udp.send(reply(message), from.port, from.address));
+    await new Promise<void>((resolve) => udp.bind(53, address, () => resolve()));
+    const tcp = createServer((socket) => {
+      socket.on("data", (bytes: Buffer) => {
+        const answer = reply(bytes.subarray(2));
+        socket.write(
+          Buffer.concat([Buffer.from([answer.length >> 8, answer.length & 255]), answer]),
+        );
+      });
+      socket.on("error", () => {});
+    });
+    await new Promise<void>((resolve) => tcp.listen(53, address, () => resolve()));
+  }
+  return "resolving";
+}
+
+/** The agent's resolver, wired as the agent wires it. */
+async function capture({ backend, resolvers, vip4, vip6 }: Order): Promise<unknown> {
+  const own = await ourLoop();
+  const scratch = { bytes: own.arena.bytes, start: 0, end: 0 };
+  const network = { scratch, dial: dialPlain(own) };
+  const names = new NameServer(
+    { standIns: [], searchDomains: [], hasIpv6: true },
+    {
+      resolveName: (name) =>
+        name === "reviews" ? { vip4: vip4 as string, vip6: vip6 as string } : "not_ours",
+      timers: own.wheel,
+      randomId: () => randomInt(65_536),
+      forwarders: {
+        open(to, transport, events) {
+          if (transport === "udp") return ForwardSocket.open(own, to, events);
+          return forwardOverTcp(network, to, events);
+        },
+      },
+    },
+  );
+  const streams = new NameStreams({ names, timers: own.wheel, network });
+  for (const address of ["127.0.0.1", "::1"]) {
+    const fd = openTransparent(own, address, 15_053);
+    if (!fd.ok) throw new Error(fd.error);
+    answerDatagrams(own, { fd: fd.value, isIpv6: address === "::1" }, names);
+    listenOn(own, address, 15_053, {
+      onAccept: (stream, original) => streams.accept(stream, original?.address),
+    });
+  }
+  const kernel = new KernelRules();
+  const tell = (messages: Uint8Array): number => {
+    renewNames = () => void kernel.tell(messages);
+    return kernel.tell(messages);
+  };
+  new DnsLease(
+    { backend: backend as "nft", resolvers: resolvers as string[] },
+    { kernel: { tell }, standby: new NetfilterStandby(), timers: own.wheel, log: SILENT_LOG },
+  ).start();
+  return "capturing";
+}
+
+let renewNames = (): void => {};
+/** The longest time in which the loop did nothing else than renewing the capture of names, again and again. */
+async function longestPause({ forMs }: Order): Promise<unknown> {
+  const own = await ourLoop();
+  const startedMs = performance.now();
+  let [longest, before] = [0, startedMs];
+  return new Promise((resolve) => {
+    const tick = (): void => {
+      renewNames();
+      const nowMs = performance.now();
+      longest = Math.max(longest, nowMs - before);
+      before = nowMs;
+      if (nowMs - startedMs > (forMs as number)) resolve(longest);
+      else own.wheel.after(10, tick);
+    };
+    tick();
+  });
+}
+
+const dialPlain =
+  (own: Loop): Parameters<typeof forwardOverTcp>[0]["dial"] =>
+  (target, handler) => {
+    const fd = connectTcp(own, target.address, target.port, undefined);
+    if (!fd.ok) throw new Error(fd.error);
+    return new TcpStream(own, fd.value, handler, target, true);
+  };
+
+/** As `conntrack -F` does (linux/netfilter/nfnetlink_conntrack.h); needs CAP_NET_ADMIN. */
+function flushConntrack(): string {
+  const libc = openLibc();
+  const { base, bytes } = mapArena(4_096);
+  const request = new DataView(bytes.buffer);
+  request.setUint32(0, 20, true);
+  request.setUint16(4, (1 << 8) | 2, true); // delete, and no entry named: all of them
+  request.setUint16(6, 1 | 4, true); // a request, to be acknowledged
+  const fd = libc.socket(16, SOCK_RAW | SOCK_FLAGS, 12);
+  libc.send(fd, base, 20, 0);
+  libc.recv(fd, base + 64, 1_024, 0);
+  libc.close(fd);
+  return request.getInt32(64 + 16, true) === 0 ? "flushed" : "refused";
+}
+
+/** As the agent does it. `knows`: its threads tell where their connections were going. */
+function remind({ plan, own, knows }: Order): Promise<unknown> {
+  const calls = knows === true ? (redirected?.list() ?? []) : [];
+  const known = { own: own as string[], told: async () => ({ calls, isWhole: true }) };
+  return remindConntrack(new ConntrackSocket(), plan as RedirectPlan, known, hostRunner());
+}
+
+/** From a socket that is bound to eth0: a datagram, whose answer is awaited, or a connection. */
+async function bound({ address, port, text }: Order): Promise<string> {
+  const libc = openLibc();
+  const { base, bytes } = mapArena(4_096);
+  const length = writeSockaddr(bytes, 0, address as string, port as number);
+  const type = text === undefined ? SOCK_STREAM : SOCK_DGRAM;
+  const fd = libc.socket(length === 16 ? AF_INET : AF_INET6, type | SOCK_FLAGS, 0);
+  const said = new TextEncoder().encode((text as string) ?? "");
+  bytes.set(new TextEncoder().encode("eth0\0"), 256);
+  bytes.set(said, 512);
+  libc.setsockopt(fd, SOL_SOCKET, SO_BINDTODEVICE, base + 256, 5);
+  libc.connect(fd, base, length);
+  if (text !== undefined) libc.send(fd, base + 512, said.length, 0);
+  let got = -1;
+  for (let waitedMs = 0; got < 0 && waitedMs < 500; waitedMs += 10) {
+    await new Promise((resolve) => setTimeout(resolve, 10));
+    got = libc.recv(fd, base + 1_024, 1_024, 0); // 0: the other end has accepted and closed
+  }
+  libc.close(fd);
+  if (got < 0) return "silence";
+  return text === undefined
+    ? "accepted"
+    : new TextDecoder().decode(bytes.slice(1_024, 1_024 + got));
+}
+
+/** One datagram with a mark, as `mtr --mark` sends them for every user; needs CAP_NET_RAW. No answer is awaited. */
+function sendMarked({ address, port, mark }: Order): string {
+  const libc = openLibc();
+  const { base, bytes, words } = mapArena(4_096);
+  const length = writeSockaddr(bytes, 0, address as string, port as number);
+  const fd = libc.socket(length === 16 ? AF_INET : AF_INET6, SOCK_DGRAM | SOCK_FLAGS, 0);
+  words[64] = mark as number;
+  const isMarked = libc.setsockopt(fd, SOL_SOCKET, SO_MARK, base + 256, 4) === 0;
+  libc.sendto(fd, base + 512, 10, 0, base, length);
+  libc.close(fd);
+  return isMarked ? "marked" : "not allowed";
+}
+const SO_MARK = 36;
+const SO_BINDTODEVICE = 25;
+
+const acts: Record<string, (order: Order) => Promise<unknown> | unknown> = {
+  hello: () => "hello",
+  callApp,
+  callAppByTcp,
+  dialsFrom,
+  useAgain,
+  seen: () => seen,
+  forget: () => {
+    for (const what of Object.keys(seen)) delete seen[what];
+    return "forgotten";
+  },
+  /** As the agent does; without, as the kernel resets connections of one that was killed. */
+  noteCalls: async () => {
+    redirected = new RedirectedCalls(await ourLoop());
+    return "noted";
+  },
+  listenRedirected,
+  listenPlain,
+  listenDatagrams,
+  echoDatagrams,
+  openSession,
+  endSession,
+  datagram,
+  shout,
+  sendMarked,
+  bound,
+  dial,
+  flushConntrack,
+  remind,
+  hold,
+  exchange,
+  query,
+  queryTcp,
+  resolver,
+  capture,
+  longestPause,
+  /** Blocks the only JavaScript thread. */
+  stall: ({ forMs }) =>
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, forMs as number),
+  countRoutes: () => new RouteSocket().count(),
+  isLocal: async ({ address }) => isLocalAddress(await ourLoop(), address as string),
+};
+
+for await (const line of createInterface({ input: process.stdin })) {
+  const order = JSON.parse(line) as Order;
+  let answer: unknown;
+  try {
+    answer = await acts[order.act]?.(order);
+  } catch (error) {
+    answer = { failed: String(error) };
+  }
+  process.stdout.write(`${JSON.stringify(answer)}\n`);
+}
+process.exit(0);

@@ -1,0 +1,57 @@
+// The CLI run in this process, with what it prints kept.
+
+import type { Terminal } from "../../../cli/base/terminal.ts";
+import type { Programs } from "../../../cli/options/programs.ts";
+import { runCli } from "../../../cli/run.ts";
+
+export interface Ran {
+  readonly exitCode: number;
+  readonly out: string;
+  readonly err: string;
+}
+
+const unexpected = (): Promise<never> => Promise.reject(new Error("not in this test"));
+const NO_PROGRAMS: Programs = {
+  agent: unexpected,
+  server: unexpected,
+  migrate: unexpected,
+  join: unexpected,
+  redirect: unexpected,
+  containers: unexpected,
+  tryRedirect: unexpected,
+  kernelGaps: unexpected,
+  refuseHost: unexpected,
+};
+
+export async function meshctl(
+  words: readonly string[],
+  {
+    env = {},
+    stdin = "",
+    programs = {},
+    isColour = false,
+    person,
+  }: {
+    env?: Record<string, string>;
+    stdin?: string;
+    programs?: Partial<Programs>;
+    isColour?: boolean;
+    /** Acts at a prompt and in place of each sleep. `printed`: standard error so far. */
+    person?: { type(printed: string): Promise<string>; wait(printed: string): Promise<void> };
+  } = {},
+): Promise<Ran> {
+  const lines: Record<"out" | "err", string[]> = { out: [], err: [] };
+  const terminal: Terminal = {
+    out: (text) => void lines.out.push(text),
+    err: (text) => void lines.err.push(text),
+    isColour,
+    env,
+    readStdin: () => Promise.resolve(stdin),
+    readSecret: () => person?.type(lines.err.join("\n")) ?? Promise.resolve(stdin),
+    nowMs: () => Date.now(),
+    sleep: (ms) =>
+      person?.wait(lines.err.join("\n")) ?? new Promise((resolve) => setTimeout(resolve, ms)),
+  };
+  const exitCode = await runCli(words, terminal, { ...NO_PROGRAMS, ...programs });
+  return { exitCode, out: lines.out.join("\n"), err: lines.err.join("\n") };
+}

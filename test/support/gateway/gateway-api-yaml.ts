@@ -1,0 +1,43 @@
+// Resources of the Gateway API as short as tests can say them.
+import { expect } from "bun:test";
+import { EdgeWorld } from "./gateway-mesh.ts";
+
+export const HTTP = "[{ name: http, port: 80, protocol: HTTP }]";
+/** `more`: further fields of the spec, with a comma before them. */
+export const gateway = (listeners: string, more = "", metadata = "name: public"): string => `
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: { ${metadata} }
+spec: { gatewayClassName: istio, listeners: ${listeners}${more} }
+---
+`;
+export const route = (spec: string, metadata = "name: web"): string => `
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: { ${metadata} }
+spec: ${spec}
+---
+`;
+export const to = (...apps: readonly string[]): string =>
+  `backendRefs: [${apps.map((app) => `{ name: ${app}, port: 80 }`).join()}]`;
+export const TO_GATEWAY = "parentRefs: [{ name: public }]";
+/** One HTTPRoute, attached to the Gateway. */
+export const rules = (...all: readonly string[]): string =>
+  route(`{ ${TO_GATEWAY}, rules: [${all.map((one) => `{ ${one} }`).join()}] }`);
+export const path = (value: string, type = "PathPrefix"): string =>
+  `path: { type: ${type}, value: "${value}" }`;
+
+/** [what a client asks, what it gets] */
+export type Rows = readonly (readonly [string, string])[];
+
+/** Services v1, v2 and v3 are there. */
+export function expectAnswers(yaml: string, rows: Rows, port = 80): EdgeWorld {
+  const world = new EdgeWorld(yaml, ["v1", "v2", "v3"]);
+  expect(rows.map(([request]) => [request, world.answer(request, port)])).toEqual(
+    rows.map((row) => [...row]),
+  );
+  return world;
+}
+
+export const warningsOf = ({ problems }: EdgeWorld): string[] =>
+  problems.map(({ document, path: at, reason }) => `${document}: ${at} ${reason}`);

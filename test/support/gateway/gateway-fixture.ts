@@ -1,0 +1,43 @@
+// A gateway's port on a host of MeshFixture: it leads requests for any host to the fixture's service.
+import type { Stream, StreamHandler } from "../../../agent/base/net/net.ts";
+import { gatewayPort } from "../../../agent/policy/gateway-ports.ts";
+import type { Snapshot } from "../../../agent/policy/snapshot.ts";
+import type { EndTls } from "../../../agent/proxy/context/proxy-context.ts";
+import { serveGateway } from "../../../agent/proxy/gateway/gateway.ts";
+import { forwardRoute, type Host, workload } from "../mesh/mesh-fixture.ts";
+
+const PORT = 80;
+const SETTINGS = { is: "agent" } as const;
+
+export const GATEWAY: Pick<Snapshot, "workloads" | "gateways"> = {
+  workloads: [workload("client", { selector: SETTINGS })],
+  gateways: [
+    {
+      workload: 0,
+      at: { ...gatewayPort(PORT, SETTINGS), protocol: "http" },
+      serves: { is: "http", hosts: [{ names: ["*"], routes: [forwardRoute()] }] },
+    },
+  ],
+};
+
+const noTls: EndTls = () => {
+  throw new Error("the port speaks no TLS");
+};
+
+/** A client from outside, at `port` of the host. Returns its end of the connection. */
+export function enterGateway(
+  { network, plane }: Host,
+  handler: StreamHandler,
+  {
+    address = "10.0.0.7",
+    port = PORT,
+    bind = undefined as string | undefined,
+    endTls = noTls,
+    member = undefined as string | undefined,
+  } = {},
+): Stream {
+  const [near, far] = network.accept(handler, { address });
+  const place = { address: bind, port };
+  plane.acceptGateway(near, (view) => serveGateway(plane, view, { place, member }, near, endTls));
+  return far;
+}

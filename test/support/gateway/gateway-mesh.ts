@@ -1,0 +1,213 @@
+// Two hosts in memory, by the resources that a person writes: `edge` serves Gateways, and `apps` has the apps behind it. Each app answers with its
+// workload's name and the request that reached it.
+import { readResources } from "../../../agent/api/read-yaml.ts";
+import { readWorkload } from "../../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../../agent/api/session/session.ts";
+import type { TlsTerms } from "../../../agent/base/net/tls-settings.ts";
+import type { Problem } from "../../../agent/base/result.ts";
+import { type Compiled, compile } from "../../../agent/policy/compile/compile.ts";
+import { PortBook, SlotBook } from "../../../agent/policy/compile/inputs/allocators.ts";
+import type { Snapshot } from "../../../agent/policy/snapshot.ts";
+import type { DataPlaneConfig } from "../../../agent/proxy/connection/config.ts";
+import { EmbeddedCatalog } from "../../../registry/catalog/embedded.ts";
+import { TextEnd } from "../base/text-stream.ts";
+import { MeshFixture } from "../mesh/mesh-fixture.ts";
+import { helloFor } from "../network/client-hello-bytes.ts";
+import { enterGateway } from "./gateway-fixture.ts";
+
+const HOSTS = { edge: "10.0.0.1", apps: "10.0.0.2" };
+
+export const EDGE = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: edge, namespace: istio-system, labels: { istio: ingressgateway } }
+spec: { hosts: [edge], serviceAccount: edge, process: { agent: true } }
+---
+`;
+const appCalled = (name: string): string => `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: ${name}, labels: { app: ${name.split("-")[0]}, version: ${name.split("-")[1] ?? "v1"} } }
+spec:
+  hosts: [apps]
+  serviceAccount: ${name}
+  process: { user: ${name} }
+  services: [{ name: ${name.split("-")[0]}, ports: [{ port: 80, targetPort: PORT, protocol: HTTP }] }]
+---
+`;
+
+/** Fails for whatever is an error. */
+export function readAll(text: string): readonly ResourceDocument[] {
+  const { resources, problems } = readResources(text, "the test");
+  failIfAny(problems);
+  return resources;
+}
+
+function failIfAny(problems: readonly Problem[]): void {
+  const errors = problems.filter(({ severity }) => severity === "error");
+  if (errors.length > 0) throw new Error(JSON.stringify(errors));
+}
+
+export class EdgeWorld {
+  readonly mesh: MeshFixture;
+  readonly problems: Problem[] = [];
+  /** Whose TLS the agent was to end. */
+  readonly hellos: { readonly hello: Uint8Array; readonly terms: TlsTerms }[] = [];
+  /** Of clients that are asked for one, as an element of x-forwarded-client-cert. */
+  certificate: string | undefined;
+  /** Requests that apps got. */
+  readonly reached: { readonly app: string; readonly text: string }[] = [];
+  #resources: readonly ResourceDocument[] = [];
+
+  /** `apps`: `NAME` or `NAME-VERSION`; those of one name back one service, at port 80. */
+  constructor(
+    yaml: string,
+    apps: readonly string[] = ["web"],
+    config: Partial<DataPlaneConfig> = {},
+  ) {
+    this.mesh = new MeshFixture({ network: { latencyMs: 0 }, accessLog: "on", config });
+    const declared = apps.map((name, i) => appCalled(name).replace("PORT", String(8_080 + i)));
+    this.use(`${EDGE}${declared.join("")}${yaml}`);
+    for (const { name, ports } of this.#compile("apps").workloads)
+      for (const { appPort } of ports)
+        this.mesh.server.network.listen(appPort, (stream) => {
+          const end = new TextEnd().attach(stream);
+          end.onText = () => {
+            const text = end.take();
+            this.reached.push({ app: name, text });
+            const body = `${name}\n${text}`;
+            const status = /[?&]status=(\d+)/.exec(text)?.[1] ?? 200;
+            this.mesh.clock.after(Number(/[?&]delay=(\d+)/.exec(text)?.[1] ?? 0), () =>
+              end.send(`HTTP/1.1 ${status} OK\r\ncontent-length: ${body.length}\r\n\r\n${body}`),
+            );
+          };
+        });
+  }
+
+  /** Replaces all resources. */
+  use(resources: string | readonly ResourceDocument[]): void {
+    this.#resources = typeof resources === "string" ? readAll(resources) : resources;
+    this.problems.length = 0;
+    this.mesh.client.plane.swap(this.#compile("edge"));
+    this.mesh.server.plane.swap(this.#compile("apps"));
+  }
+
+  get resources(): readonly ResourceDocument[] {
+    return this.#resources;
+  }
+
+  #compile(host: keyof typeof HOSTS): Snapshot {
+    const { snapshot, problems } = compileFor(host, HOSTS, this.#resources);
+    if (host === "edge") this.problems.push(...problems);
+    return snapshot;
+  }
+
+  /** A client from outside; `member`: one of the mesh, whose agent has proven who it is. Undefined: the agent does not listen there. */
+  dial(port: number, from = "198.51.100.7", member?: string): TextEnd | undefined {
+    const { plane } = this.mesh.client;
+    const gateway = plane.view?.snapshot.gateways?.find(({ at }) => at.appPort === port);
+    if (gateway === undefined) return undefined;
+    const end = new TextEnd();
+    const far = enterGateway(this.mesh.client, end, {
+      address: from,
+      port,
+      bind: gateway.address,
+      member,
+      endTls: (carrier, hello, terms, client) => {
+        this.hellos.push({ hello, terms });
+        // What follows is what the client would have said within TLS.
+        client.proven(carrier, terms.clients && this.certificate);
+      },
+    });
+    return end.attach(far);
+  }
+
+  /** What a client gets for `METHOD /path` and header lines, each behind a `;`. */
+  ask(request: string, port = 80, serverName?: string, waitMs = 200): string {
+    const [line, ...fields] = request.split(/\s*;\s*/);
+    const client = this.dial(port);
+    if (client === undefined) return "nobody listens";
+    if (serverName !== undefined) {
+      client.send(Uint8Array.from(helloFor(serverName)));
+      this.mesh.clock.pass(10);
+      if (client.closed !== undefined) return "refused";
+    }
+    return this.#exchange(client, `${line} HTTP/1.1`, fields, waitMs);
+  }
+
+  #exchange(client: TextEnd, line: string, fields: readonly string[], waitMs = 200): string {
+    client.send(`${line}\r\n${fields.map((field) => `${field}\r\n`).join("")}\r\n`);
+    this.mesh.clock.pass(waitMs);
+    if (this.mesh.bugs.length > 0) throw this.mesh.bugs[0];
+    return client.text;
+  }
+
+  /** A Workload of host `edge`, which calls a service by its virtual address. */
+  dialWithin(caller: string, service: string, port: number): TextEnd {
+    const { snapshot } = this.mesh.client.plane.view ?? {};
+    const index = snapshot?.workloads.findIndex(({ name }) => name === caller) ?? -1;
+    const address = snapshot?.services.find(({ name }) => name === service)?.vip4 ?? "";
+    const client = new TextEnd();
+    return client.attach(this.mesh.client.dialOut({ address, port }, client, index));
+  }
+
+  /** The summary of its response. */
+  answerWithin(caller: string, service: string, request: string, port = 80): string {
+    const [line, ...fields] = request.split(/\s*;\s*/);
+    const client = this.dialWithin(caller, service, port);
+    return summaryOf(this.#exchange(client, `${line} HTTP/1.1`, fields));
+  }
+
+  /** The status, then who answered or where the client is sent: `200 web`, `301 https://a/b`. */
+  answer(request: string, port = 80, serverName?: string, waitMs?: number): string {
+    return summaryOf(this.ask(request, port, serverName, waitMs));
+  }
+}
+
+/** The snapshot of one of those hosts. Fails for any error. */
+export function compileFor(
+  host: string,
+  hostAddresses: Readonly<Record<string, string>>,
+  resources: readonly ResourceDocument[],
+): Pick<Compiled, "snapshot" | "problems"> {
+  const serviceAccounts = resources
+    .filter(({ kind }) => kind === "Workload")
+    .map((one) => `${one.metadata.namespace}/${readWorkload(one).serviceAccount}`);
+  const hosts = Object.entries(hostAddresses).map(([name, address]) => ({
+    name,
+    serviceAccounts,
+    addresses: [address],
+  }));
+  const catalog = new EmbeddedCatalog().view({
+    resources,
+    hosts,
+    reservations: [],
+    discovered: [],
+    nowMs: 0,
+  });
+  if (!catalog.ok) throw new Error(JSON.stringify(catalog.error));
+  const { snapshot, problems } = compile({
+    epoch: 1,
+    version: 1,
+    mesh: {
+      ...{ trustDomain: "mesh", rootNamespace: "istio-system", outboundPolicy: "allow_any" },
+      gateways: ["spiffe://mesh/ns/istio-system/sa/edge"],
+    },
+    host: { name: host, addresses: [hostAddresses[host] ?? ""] },
+    resources,
+    ...catalog.value,
+    slots: new SlotBook(0, 1_000).draft(),
+    ports: new PortBook().draft(),
+  });
+  failIfAny(problems);
+  return { snapshot, problems };
+}
+
+function summaryOf(text: string): string {
+  if (!text.startsWith("HTTP/")) return text;
+  const [head = "", body = ""] = text.split("\r\n\r\n");
+  const status = head.slice(9, 12);
+  const location = /\r\nlocation: (.*)/i.exec(head)?.[1];
+  const who = status === "200" ? (body.split("\n")[0] ?? "") : location;
+  return [status, who].filter(Boolean).join(" ");
+}

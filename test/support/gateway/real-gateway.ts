@@ -1,0 +1,100 @@
+// A gateway on real sockets of loopback, in this process: the agent's own listeners and TLS, and an app behind it that the test brings.
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { SILENT_LOG } from "../../../agent/base/log.ts";
+import { Loop } from "../../../agent/os/loop/loop.ts";
+import { ListenerStore } from "../../../agent/os/tcp/listener-store.ts";
+import { ThreadGateways } from "../../../agent/thread/gateways.ts";
+import { type RealPlane, realPlane } from "../mesh/real-proxy.ts";
+import { type TestAuthority, testAuthority } from "../security/test-pki.ts";
+import { keepCredential } from "./credential-files.ts";
+import { compileFor, EDGE, readAll } from "./gateway-mesh.ts";
+
+const HOST = "edge";
+
+export class RealEdge {
+  readonly bugs: unknown[] = [];
+  /** Lines of the access log, parsed. */
+  readonly records: Record<string, unknown>[] = [];
+  /** Its certificate is what clients have to trust. */
+  readonly authority: TestAuthority;
+  readonly directory = mkdtempSync(`${tmpdir()}/ironmesh-edge-`);
+  readonly #loop = new Loop();
+  readonly #real: RealPlane;
+  readonly #gateways: ThreadGateways;
+
+  private constructor(authority: TestAuthority) {
+    this.authority = authority;
+    writeFileSync(this.authorityFile, authority.pem);
+    const bug = (error: unknown): void => void this.bugs.push(error);
+    this.#real = realPlane(
+      this.#loop,
+      HOST,
+      {},
+      bug,
+      (lines) => {
+        for (const line of lines.trim().split("\n")) this.records.push(JSON.parse(line));
+      },
+      [this.directory],
+    );
+    this.#gateways = new ThreadGateways({
+      loop: this.#loop,
+      store: new ListenerStore({ thread: 0, notifySocket: undefined, kept: [] }, this.#loop),
+      plane: this.#real.plane,
+      log: SILENT_LOG,
+      listensIpv6: true,
+      credentialPlaces: [this.directory],
+      fail: bug,
+    });
+  }
+
+  static async start(): Promise<RealEdge> {
+    const edge = new RealEdge(await testAuthority());
+    await edge.#loop.start();
+    return edge;
+  }
+
+  get authorityFile(): string {
+    return `${this.directory}/authority.pem`;
+  }
+  get openConnections(): number {
+    return this.#real.plane.openConnections;
+  }
+
+  /** A credential that Gateways can name. */
+  keep(name: string, ...hosts: readonly string[]): Promise<void> {
+    return keepCredential(this.directory, name, this.authority, hosts);
+  }
+
+  /** Serves these resources, besides the Workload of the gateway. */
+  use(yaml: string, changeOf = (text: string): string => text): void {
+    const { snapshot } = compileFor(HOST, { [HOST]: "127.0.0.1" }, readAll(changeOf(EDGE) + yaml));
+    this.#real.plane.swap(snapshot);
+    this.#gateways.follow(snapshot.gateways ?? []);
+  }
+
+  /** A port of loopback that stands for this one of the host, as the redirect leads callers from elsewhere, or its own programs. */
+  leadingTo(port: number, side: "inbound" | "outbound" = "inbound"): number {
+    return this.#real.listen(side, { address: "127.0.0.1", port });
+  }
+
+  stop(): void {
+    this.#gateways.end("close");
+    this.#real.plane.drain();
+    this.#loop.stop();
+    rmSync(this.directory, { recursive: true, force: true });
+  }
+}
+
+/** An app outside of the mesh as service `NAME.test`, port 80. */
+export const appAt = (name: string, port: number): string => `
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: { name: ${name} }
+spec:
+  hosts: [${name}.test]
+  resolution: STATIC
+  ports: [{ number: 80, name: http, protocol: HTTP }]
+  endpoints: [{ address: 127.0.0.1, ports: { http: ${port} } }]
+---
+`;

@@ -1,0 +1,94 @@
+// Two hosts in memory, as EdgeWorld has them, and datagrams of clients from outside: `edge` serves UDP ports of Gateways, and apps behind it answer with their names.
+import { UDP_BOUNDS, type UdpBounds } from "../../../agent/proxy/udp/udp-context.ts";
+import { UdpPlane } from "../../../agent/proxy/udp/udp-plane.ts";
+import { captured, MemoryCable, MemoryDatagrams } from "../network/memory-datagrams.ts";
+import { EDGE, EdgeWorld } from "./gateway-mesh.ts";
+
+/** Services `one`, `two` and `three` with UDP port 53. */
+const APPS = ["one", "two", "three"];
+const APP_PORT = 5_300;
+const SERVERS = APPS.map(
+  (name, i) => `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: ${name}, labels: { app: ${name} } }
+spec:
+  hosts: [apps]
+  serviceAccount: ${name}
+  process: { user: ${name} }
+  services: [{ name: ${name}, ports: [{ port: 53, targetPort: ${APP_PORT + i}, protocol: UDP }] }]
+---
+`,
+).join("");
+
+export class UdpEdge {
+  readonly world: EdgeWorld;
+  readonly #edge: UdpPlane;
+  readonly #apps: UdpPlane;
+  readonly #atEdge: MemoryDatagrams;
+  #answers: string[] = [];
+  /** From where apps were asked: another port is another flow. */
+  readonly callers = new Set<string>();
+
+  constructor(yaml: string, bounds: Partial<UdpBounds> = {}) {
+    this.world = new EdgeWorld(SERVERS + yaml, []);
+    const { client, server, clock } = this.world.mesh;
+    const cable = new MemoryCable(clock);
+    const planeOf = ({ plane }: typeof client, datagrams: MemoryDatagrams): UdpPlane =>
+      new UdpPlane({ meshPort: 15_008, bounds: { ...UDP_BOUNDS, ...bounds } }, plane, datagrams);
+    this.#atEdge = new MemoryDatagrams(cable, "10.0.0.1");
+    this.#edge = planeOf(client, this.#atEdge);
+    this.#apps = planeOf(server, new MemoryDatagrams(cable, "10.0.0.2"));
+    server.network.listenMesh(15_008, {
+      accept: (stream) => this.#apps.acceptMesh(stream),
+      identityOf: (name) => {
+        const { view } = server.plane;
+        const at = view?.tables.udpInboundByServerName(name);
+        return view?.snapshot.workloads[at?.workload ?? -1]?.identity;
+      },
+    });
+    const send = cable.send.bind(cable);
+    cable.send = (sent) => {
+      const [from = "", to = ""] = sent.path.split(">");
+      const app = APPS[Number(to.split(":")[1]) - APP_PORT];
+      if (app === undefined) return send(sent);
+      this.callers.add(`${app} ${from}`);
+      cable.deliver({ path: `${to}>${from}`, bytes: new TextEncoder().encode(app) });
+    };
+  }
+
+  /** Replaces all resources but those of the apps. */
+  use(yaml: string, edge = EDGE): void {
+    this.world.use(edge + SERVERS + yaml);
+    this.#edge.swap();
+    this.#apps.swap();
+  }
+
+  /** A client's answers, each as `ASKED ANSWER`. */
+  ask(port: number, { from = "198.51.100.7", fromPort = 4_000, at = "10.0.0.1" } = {}): string {
+    const datagram = captured({ address: from, port: fromPort }, { address: at, port }, "who?");
+    this.#answers = [];
+    this.#edge.takeAsked({
+      ...datagram,
+      answerer: () => ({
+        send: (bytes, start, end) => {
+          const text = new TextDecoder().decode(bytes.subarray(start, end));
+          this.#answers.push(`${from}:${fromPort} ${at}:${port} ${text}`);
+          return true;
+        },
+      }),
+    });
+    this.pass(50);
+    const way = `${from}:${fromPort} ${at}:${port} `;
+    return this.#answers.map((one) => one.replace(way, "")).join() || "nothing";
+  }
+
+  pass(ms: number): void {
+    this.world.mesh.clock.pass(ms);
+    if (this.world.mesh.bugs.length > 0) throw this.world.mesh.bugs[0];
+  }
+
+  dropped(reason: string): number {
+    return this.world.mesh.client.count("ironmesh_udp_dropped_total", { reason });
+  }
+}

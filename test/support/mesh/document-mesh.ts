@@ -1,0 +1,124 @@
+// From the text of resources to what a client receives: the documents are compiled as agents compile them, and run by the two hosts of
+// mesh-fixture.ts. Workload `client` calls from 10.0.0.1, `server` answers on 10.0.0.2. Outside services are whatever the test listens as.
+
+import type { RolloutStatus } from "../../../agent/api/ironmesh/rollout-status.ts";
+import { readResources } from "../../../agent/api/read-yaml.ts";
+import type { Stream, StreamHandler } from "../../../agent/base/net/net.ts";
+import type { Problem } from "../../../agent/base/result.ts";
+import { compile } from "../../../agent/policy/compile/compile.ts";
+import { PortBook, SlotBook } from "../../../agent/policy/compile/inputs/allocators.ts";
+import type { Snapshot } from "../../../agent/policy/snapshot.ts";
+import { EmbeddedCatalog } from "../../../registry/catalog/embedded.ts";
+import { TextEnd } from "../base/text-stream.ts";
+import { type FixtureOptions, MeshFixture } from "./mesh-fixture.ts";
+
+const HOSTS = [
+  { name: "client-vm", addresses: ["10.0.0.1"], serviceAccounts: ["default/client"] },
+  { name: "server-vm", addresses: ["10.0.0.2"], serviceAccounts: ["default/server"] },
+];
+const workloads = (callerLabels: string): string => `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: client, namespace: default, labels: { ${callerLabels} } }
+spec: { hosts: [client-vm], serviceAccount: client, process: { user: client } }
+---
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: server, namespace: default, labels: { app: server } }
+spec:
+  hosts: [server-vm]
+  serviceAccount: server
+  process: { user: server }
+  services:
+    - name: server
+      ports: [{ port: 80, targetPort: 8080, protocol: HTTP }, { port: 7070, protocol: TCP }]
+`;
+
+/** The snapshots that the agents of both hosts make of these documents, the two Workloads among them. `status`: of their Rollouts, as the server would have it. */
+export function compileDocuments(
+  text: string,
+  /** As an agent keeps its numbers from one version to the next. */
+  slots = new SlotBook(16, 500),
+  callerLabels = "app: client",
+  status?: RolloutStatus,
+): {
+  readonly client: Snapshot;
+  readonly server: Snapshot;
+  readonly problems: readonly Problem[];
+} {
+  const read = readResources(`${workloads(callerLabels)}---\n${text}`, "documents");
+  const catalog = new EmbeddedCatalog().view({
+    resources: read.resources,
+    hosts: HOSTS,
+    reservations: [],
+    discovered: [],
+    nowMs: 0,
+  });
+  const refused = read.problems.filter(({ severity }) => severity === "error");
+  if (!catalog.ok || refused.length > 0)
+    throw new Error(JSON.stringify(catalog.ok ? refused : catalog.error));
+  const draft = slots.draft();
+  const [client, server] = HOSTS.map((host, i) =>
+    compile({
+      epoch: 1,
+      version: 1,
+      mesh: { trustDomain: "mesh", rootNamespace: "istio-system", outboundPolicy: "allow_any" },
+      host,
+      resources: read.resources.map((one) =>
+        one.kind === "Rollout" && status !== undefined ? { ...one, status } : one,
+      ),
+      ...catalog.value,
+      slots: i === 0 ? draft : new SlotBook(16, 500).draft(),
+      ports: new PortBook().draft(),
+    }),
+  );
+  slots.adopt(draft.change());
+  if (client === undefined || server === undefined) throw new Error("two hosts are compiled");
+  const problems = [...read.problems, ...client.problems];
+  return { client: client.snapshot, server: server.snapshot, problems };
+}
+
+export class DocumentMesh extends MeshFixture {
+  problems: readonly Problem[] = [];
+  readonly #slots = new SlotBook(16, 500);
+  readonly #callerLabels: string | undefined;
+  readonly #status: RolloutStatus | undefined;
+
+  constructor(
+    text: string,
+    options: FixtureOptions & {
+      readonly callerLabels?: string;
+      readonly status?: RolloutStatus;
+    } = {},
+  ) {
+    super(options);
+    this.#callerLabels = options.callerLabels;
+    this.#status = options.status;
+    this.apply(text);
+  }
+
+  /** In place of the documents before. */
+  apply(text: string): void {
+    const { client, server, problems } = compileDocuments(
+      text,
+      this.#slots,
+      this.#callerLabels,
+      this.#status,
+    );
+    this.problems = problems;
+    this.swapClient(client);
+    this.swapServer(server);
+  }
+
+  /** A program of workload `client` dials a service, by its virtual address, or another address. */
+  dial(host: string, port: number): TextEnd {
+    const end = new TextEnd();
+    return end.attach(this.open(host, port, end));
+  }
+
+  open(host: string, port: number, handler: StreamHandler): Stream {
+    const { vip4 } =
+      this.client.plane.view?.snapshot.services.find((one) => one.names.includes(host)) ?? {};
+    return this.client.dialOut({ address: vip4 ?? host, port }, handler);
+  }
+}

@@ -1,0 +1,78 @@
+// Servers outside of the mesh as service `out.example`, under a trafficPolicy, and what a client of them gets.
+
+import { TextEnd } from "../base/text-stream.ts";
+import { answerEach, OK } from "../http/one-hop.ts";
+import { DocumentMesh } from "./document-mesh.ts";
+
+export const FAIL = "HTTP/1.1 503 Down\r\ncontent-length: 0\r\n\r\n";
+const ADDRESSES = ["192.0.2.1", "192.0.2.2"];
+
+/** A mesh with `count` such servers. `policy`: YAML on one line. */
+export class OutsideApp {
+  readonly mesh: DocumentMesh;
+  /** Connections that each server got, by its number from 0 on. */
+  readonly connections: TextEnd[][] = [];
+  readonly #answers: (string | undefined)[] = [];
+
+  constructor(policy: string, count = 1, more = "") {
+    const endpoints = ADDRESSES.slice(0, count).map((address) => `{ address: ${address} }`);
+    this.mesh = new DocumentMesh(`apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: { name: out }
+spec:
+  hosts: [out.example]
+  resolution: STATIC
+  ports: [{ number: 80, name: http, protocol: HTTP }]
+  endpoints: [${endpoints}]
+---
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: { name: out }
+spec: { host: out.example, trafficPolicy: ${policy} }
+${more}`);
+  }
+
+  /** Has a server answer each request by `text` from now on; undefined: never. */
+  serve(server: number, text: string | undefined): this {
+    this.#answers[server] = text;
+    if (this.connections[server] !== undefined) return this;
+    const ends: TextEnd[] = [];
+    this.connections[server] = ends;
+    this.mesh.fabric.host(ADDRESSES[server] ?? "").listen(80, (stream) => {
+      const end = new TextEnd().attach(stream);
+      ends.push(end);
+      end.onText = () => {
+        const answer = this.#answers[server];
+        const reply = answer === undefined ? undefined : answerEach(answer)(end, 0);
+        if (reply !== undefined) end.send(reply);
+      };
+    });
+    return this;
+  }
+
+  /** Its packets are lost. */
+  vanish(server: number): this {
+    this.mesh.fabric.silent.add(`${ADDRESSES[server]}:80`);
+    return this;
+  }
+
+  requestsTo(server: number): number {
+    const ends = this.connections[server] ?? [];
+    return ends.reduce((sum, { text }) => sum + text.split(" HTTP/1.1\r\n").length - 1, 0);
+  }
+
+  /** A client with one request under way. */
+  ask(path = "/", fields = ""): TextEnd {
+    const client = this.mesh.dial("out.example", 80);
+    client.send(`GET ${path} HTTP/1.1\r\nhost: out.example\r\n${fields}\r\n`);
+    return client;
+  }
+
+  /** The status that a client has after so many milliseconds; undefined: none yet. */
+  statusAfter(ms: number, path = "/"): string | undefined {
+    const client = this.ask(path);
+    this.mesh.clock.pass(ms);
+    return client.text === "" ? undefined : client.text.slice(9, 12);
+  }
+}
+export { OK };

@@ -1,0 +1,115 @@
+// `npm run local [FILE]`: the agent's data path on loopback, without root, redirect or config server. All workloads of FILE run on
+// this machine. Each caller has a port for each service that it can call; from there on a request takes the way it takes on a host:
+// route, balance, mTLS, authorize, app. Saving FILE replaces the configuration.
+import { watchFile } from "node:fs";
+import { createServer } from "node:http";
+import { readResources } from "../../../agent/api/read-yaml.ts";
+import { readWorkload } from "../../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../../agent/api/session/session.ts";
+import type { Problem } from "../../../agent/base/result.ts";
+import { Loop } from "../../../agent/os/loop/loop.ts";
+import { compile } from "../../../agent/policy/compile/compile.ts";
+import { PortBook, SlotBook } from "../../../agent/policy/compile/inputs/allocators.ts";
+import type { Snapshot } from "../../../agent/policy/snapshot.ts";
+import { EmbeddedCatalog } from "../../../registry/catalog/embedded.ts";
+import { testAuthority, testLeaf } from "../security/test-pki.ts";
+import { type RealPlane, realPlane } from "./real-proxy.ts";
+
+const HERE = "127.0.0.1";
+const HOST = "local";
+
+const tell = (problems: readonly Problem[]): void => {
+  for (const { document, path, reason, severity } of problems)
+    console.error(`${severity}: ${[document, path, reason].filter(Boolean).join(" ")}`);
+};
+
+/** Whatever hosts the file names, its workloads run here. */
+function moveHere(document: ResourceDocument): ResourceDocument {
+  if (document.kind !== "Workload") return document;
+  const { hostSelector: _, ...spec } = readWorkload(document);
+  return { ...document, spec: { ...spec, hosts: [HOST] } };
+}
+
+/** Undefined: the file has errors, which were told. */
+async function load(file: string, meshPort: number): Promise<Snapshot | undefined> {
+  const read = readResources(await Bun.file(file).text(), file);
+  const resources = read.resources.map(moveHere);
+  const serviceAccounts = resources.flatMap((one) =>
+    one.kind === "Workload"
+      ? [`${one.metadata.namespace}/${readWorkload(one).serviceAccount}`]
+      : [],
+  );
+  const host = { name: HOST, serviceAccounts, addresses: [HERE] };
+  const input = { resources, hosts: [host], reservations: [], discovered: [], nowMs: 0 };
+  const catalog = new EmbeddedCatalog().view(input);
+  if (!catalog.ok) {
+    tell([...read.problems, ...catalog.error]);
+    return undefined;
+  }
+  const { snapshot, problems } = compile({
+    ...{ epoch: 1, version: 1, host, resources, ...catalog.value },
+    mesh: { trustDomain: "mesh.local", rootNamespace: "istio-system", outboundPolicy: "allow_any" },
+    slots: new SlotBook(64, 16_384).draft(),
+    ports: new PortBook().draft(),
+  });
+  const all = [...read.problems, ...catalog.value.warnings, ...problems];
+  tell(all);
+  if (all.some(({ severity }) => severity === "error")) return undefined;
+  const endpoints = snapshot.endpoints.map((one) =>
+    one.mesh === undefined ? one : { ...one, mesh: { ...one.mesh, port: meshPort } },
+  );
+  return { ...snapshot, endpoints };
+}
+
+/** Where no program listens yet, one that shows what reached it. */
+function startApps({ workloads }: Snapshot): void {
+  for (const { name, ports } of workloads)
+    for (const { appPort, appAddress, protocol } of ports) {
+      if (protocol === "udp") continue;
+      const app = createServer((request, response) => {
+        response.end(`${name}: ${request.method} ${request.url}\n`);
+      });
+      app.on("error", (error: NodeJS.ErrnoException) => {
+        if (error.code !== "EADDRINUSE") throw error;
+        console.log(`${name}: uses the program that listens on ${appAddress}:${appPort}`);
+      });
+      app.listen(appPort, appAddress);
+    }
+}
+
+/** One identity for each workload, of an authority that ends with this process. */
+async function makeKeys({ workloads }: Snapshot) {
+  const authority = await testAuthority();
+  const identities = await Promise.all(
+    workloads.map(({ identity }) => testLeaf(authority, [identity], 86_400_000)),
+  );
+  return { identities, trustBundle: [authority.pem] };
+}
+
+function listenForCallers({ workloads, services }: Snapshot, { listen }: RealPlane): void {
+  workloads.forEach((caller, index) => {
+    for (const { name, vip4, ports } of services)
+      for (const { port, protocol } of ports) {
+        if (vip4 === undefined || protocol === "udp") continue;
+        const at = listen("outbound", { address: vip4, port }, index);
+        console.log(`curl http://${HERE}:${at}/   # ${caller.name} calls ${name}:${port}`);
+      }
+  });
+}
+
+const file = process.argv[2] ?? "docs/examples/local.yaml";
+const loop = new Loop();
+const local = realPlane(loop, HOST, {}, console.error, (lines) => process.stdout.write(lines));
+await loop.start();
+const first = await load(file, 0);
+if (first === undefined) process.exit(1);
+const meshPort = local.listenMesh(await makeKeys(first));
+const serve = async (): Promise<void> => {
+  const snapshot = await load(file, meshPort);
+  if (snapshot !== undefined) local.plane.swap(snapshot);
+};
+await serve();
+startApps(first);
+listenForCallers(first, local);
+console.log(`Save ${file} to change the configuration; restart for new workloads or code.`);
+watchFile(file, { interval: 300 }, () => void serve().catch(console.error));

@@ -1,0 +1,503 @@
+// Two hosts of a small mesh in memory, each with a data plane of its own: `client` on 10.0.0.1 calls `server` on 10.0.0.2, whose app
+// listens on 8080, by the virtual IP 240.240.0.1:80. What a test needs otherwise it changes in the snapshots.
+import { SeededRandom } from "../../../agent/base/clock.ts";
+import { type LogFields, SILENT_LOG } from "../../../agent/base/log.ts";
+import type {
+  MeshPeer,
+  Network,
+  OriginalDestination,
+  Stream,
+  StreamHandler,
+} from "../../../agent/base/net/net.ts";
+import { SharedSlots } from "../../../agent/base/slots.ts";
+import { TimerWheel } from "../../../agent/base/timer-wheel.ts";
+import { AccessLog, type AccessLogMode } from "../../../agent/observe/logs/access-log.ts";
+import { DecisionBook } from "../../../agent/observe/logs/denial-log.ts";
+import { FlightRecorder } from "../../../agent/observe/logs/flight-recorder.ts";
+import { type SeriesAnnouncement, SeriesTable } from "../../../agent/observe/metrics/series.ts";
+import { webSocketKeys } from "../../../agent/os/sys/websocket-keys.ts";
+import { verifyToken } from "../../../agent/pki/token-signature.ts";
+import type { Cluster, Endpoint } from "../../../agent/policy/clusters.ts";
+import type { HttpRoute } from "../../../agent/policy/routing.ts";
+import type {
+  InboundPort,
+  LocalWorkload,
+  Service,
+  Snapshot,
+} from "../../../agent/policy/snapshot.ts";
+import { AppConnections } from "../../../agent/protocol/http2/pools/app-connections.ts";
+import { TunnelDials } from "../../../agent/protocol/http2/pools/hbone-dialer.ts";
+import { sharedByThread } from "../../../agent/protocol/http2/thread-state.ts";
+import { MeshStreams } from "../../../agent/protocol/mesh/mux/pool.ts";
+import { OpaqueStreams } from "../../../agent/protocol/mesh/tcp/opaque-streams.ts";
+import { Links } from "../../../agent/protocol/mesh/tcp/resumable-streams.ts";
+import {
+  DATA_PLANE_DEFAULTS,
+  type DataPlaneConfig,
+} from "../../../agent/proxy/connection/config.ts";
+import { DataPlane } from "../../../agent/proxy/data-plane.ts";
+import { RelayMover, type RelayMoverDeps } from "../../../agent/proxy/handover/relay-mover.ts";
+import { serveHbone } from "../../../agent/proxy/inbound/hbone.ts";
+import {
+  ALPN_HBONE,
+  ALPN_HTTP,
+  ALPN_OPAQUE,
+  ALPN_STANDING,
+} from "../../../agent/proxy/upstream/mesh-alpn.ts";
+import { bucketMemory, KeyedBuckets } from "../../../agent/resilience/keyed-buckets.ts";
+import { VirtualClock } from "../base/virtual-clock.ts";
+import {
+  MemoryFabric,
+  type MemoryNetwork,
+  type MemoryNetworkConfig,
+} from "../network/memory-network.ts";
+
+export const VIP = "240.240.0.1";
+export const CLIENT_ID = "spiffe://mesh/ns/default/sa/client";
+export const SERVER_ID = "spiffe://mesh/ns/default/sa/server";
+export const SERVER_NAME = "8080.server.server.default.ironmesh";
+export const NO_HEADERS: HttpRoute["headers"] = {
+  request: { set: [], add: [], remove: [] },
+  response: { set: [], add: [], remove: [] },
+};
+
+export const endpoint = (index: number, changes: Partial<Endpoint> = {}): Endpoint => {
+  const address = changes.address ?? `10.0.0.${index + 2}`;
+  const slot = 100 + index * 5;
+  return {
+    id: `${address}:8080`,
+    address,
+    port: 8080,
+    weight: 1,
+    mesh: { port: 15008, serverName: SERVER_NAME, identity: SERVER_ID },
+    workload: "server",
+    namespace: "default",
+    labels: { app: "server", version: "v1" },
+    slots: {
+      active: slot,
+      consecutive5xx: slot + 1,
+      consecutiveGatewayErrors: slot + 2,
+      ejectedUntilMs: slot + 3,
+      ejections: slot + 4,
+    },
+    ...changes,
+  };
+};
+
+export const cluster = (changes: Partial<Cluster> = {}): Cluster => ({
+  name: "outbound|80||server.default.mesh",
+  service: 0,
+  port: 80,
+  subset: undefined,
+  endpoints: [0],
+  balancer: "round_robin",
+  limits: {
+    maxConnections: 2 ** 31 - 1,
+    connectTimeoutMs: 10_000,
+    maxPendingRequests: 2 ** 31 - 1,
+    maxRequests: 2 ** 31 - 1,
+    maxRequestsPerConnection: 0,
+    maxRetries: 2 ** 31 - 1,
+    retryBudget: { percent: 20, minConcurrency: 3 },
+    idleTimeoutMs: 3_600_000,
+  },
+  outlier: undefined,
+  slots: { connections: 10, pending: 11, requests: 12, retries: 13 },
+  ...changes,
+});
+
+export const forwardRoute = (
+  changes: Partial<Extract<HttpRoute["action"], { is: "forward" }>> = {},
+): HttpRoute => ({
+  name: "default",
+  matches: [],
+  headers: NO_HEADERS,
+  action: {
+    is: "forward",
+    destinations: [{ cluster: 0, weight: 100, headers: NO_HEADERS }],
+    timeoutMs: undefined,
+    retry: {
+      attempts: 2,
+      perTryTimeoutMs: undefined,
+      on: ["connect-failure", "refused-stream", "unavailable", "cancelled"],
+      statusCodes: [],
+      backoffBaseMs: 25,
+    },
+    rewrite: undefined,
+    fault: undefined,
+    ...changes,
+  },
+});
+
+export const service = (changes: Partial<Service> = {}, routes = [forwardRoute()]): Service => ({
+  host: "server.default.mesh",
+  name: "server",
+  namespace: "default",
+  names: ["server.default.mesh", "server.default", "server"],
+  vip4: VIP,
+  vip6: undefined,
+  isExternal: false,
+  ports: [
+    { port: 80, name: "http", protocol: "http", httpRoutes: routes, tcpRoutes: [], cluster: 0 },
+  ],
+  ...changes,
+});
+
+export const workload = (name: string, changes: Partial<LocalWorkload> = {}): LocalWorkload => ({
+  name,
+  namespace: "default",
+  identity: `spiffe://mesh/ns/default/sa/${name}`,
+  serviceAccount: name,
+  labels: { app: name },
+  selector: { is: "user", user: name },
+  outboundPort: 15101,
+  ports: [],
+  authorization: { deny: [], allow: [] },
+  ...changes,
+});
+
+export const serverWorkload = (changes: Partial<LocalWorkload> = {}): LocalWorkload =>
+  workload("server", {
+    ports: [
+      {
+        appAddress: "10.0.0.2",
+        appPort: 8080,
+        protocol: "http",
+        mtls: "permissive",
+        services: [{ service: 0, port: 80 }],
+      },
+    ],
+    ...changes,
+  });
+
+/** As serverWorkload, its port changed. */
+export const serverWith = (
+  port: Partial<InboundPort>,
+  changes: Partial<LocalWorkload> = {},
+): { readonly workloads: LocalWorkload[] } => {
+  const ports = serverWorkload().ports.map((one) => ({ ...one, ...port }));
+  return { workloads: [serverWorkload({ ports, ...changes })] };
+};
+
+export const snapshot = (host: string, changes: Partial<Snapshot> = {}): Snapshot => ({
+  epoch: 1,
+  version: 1,
+  trustDomain: "mesh",
+  host: {
+    name: host,
+    identity: `spiffe://mesh/ns/ironmesh-system/sa/host.${host}`,
+    addresses: [host],
+  },
+  workloads: [],
+  services: [service()],
+  clusters: [cluster()],
+  endpoints: [endpoint(0)],
+  outboundPolicy: "allow_any",
+  ...changes,
+});
+
+export interface FixtureOptions {
+  readonly seed?: number;
+  readonly network?: Partial<MemoryNetworkConfig>;
+  readonly config?: Partial<DataPlaneConfig>;
+  readonly accessLog?: AccessLogMode;
+  /** Addresses of the server's host that no snapshot names. Default: none. */
+  readonly localAddresses?: readonly string[];
+  /** Shared with other data planes: threads of one agent. */
+  readonly slots?: SharedSlots;
+  /** Asks those other threads to drop silent connections. */
+  readonly shedElsewhere?: () => void;
+  readonly buckets?: KeyedBuckets;
+  /** Whose a local program's connection is. Default: the kernel does not know. */
+  readonly userOf?: (from: OriginalDestination) => number | undefined;
+  /** Hosts whose agents know the wire of before alone. Default: none. */
+  readonly oldWire?: readonly string[];
+  /** Streams of HTTP between agents share connections, as the agent's do. Default: each has its own. */
+  readonly sharesConnections?: boolean;
+  /** Hosts whose agents know frames, but no links. Default: none. */
+  readonly noLinks?: readonly string[];
+  /** The process that the data plane is a thread of. Default: one whose relays cannot move. */
+  readonly process?: Omit<RelayMoverDeps, "links"> & {
+    /** The host's network as this process sees it. */
+    readonly network: Network;
+    onResumed(): void;
+  };
+}
+
+const CARRIER_ALPN = "ironmesh/1+streams";
+const OPAQUE = { alpn: ALPN_OPAQUE, framedAlpn: "ironmesh/2+opaque" };
+const LINKED = {
+  carrier: "ironmesh/2+streams",
+  opaque: "ironmesh/3+opaque",
+  resume: "ironmesh/3+resume",
+};
+const STAYING: Omit<RelayMoverDeps, "links"> = {
+  openSocket: () => fail("a relay came to a process that parks none"),
+  park: () => fail("a relay was parked without a process"),
+  claim: () => {},
+  onLost: () => {},
+};
+const fail = (message: string): never => {
+  throw new Error(message);
+};
+
+function linksOf(
+  fabric: MemoryFabric,
+  network: Network,
+  process: FixtureOptions["process"],
+  onCut: () => void,
+): Links {
+  return new Links(
+    { resumeAlpn: LINKED.resume },
+    {
+      network,
+      timers: fabric.clock,
+      soon: (task) => void fabric.clock.after(0, task),
+      randomBytes: (length) => Uint8Array.from({ length }, () => fabric.random.int32()),
+      onCut,
+      onResumed: () => process?.onResumed(),
+      onNotResumed: (reason) => process?.onLost(reason),
+    },
+  );
+}
+
+const opaqueConfig = (hasLinks: boolean) =>
+  hasLinks ? { ...OPAQUE, linkAlpn: LINKED.opaque } : OPAQUE;
+const knowsLinks = (address: string, { oldWire = [], noLinks = [] }: FixtureOptions): boolean =>
+  ![...oldWire, ...noLinks].includes(address);
+
+/** One host with its agent's data plane. */
+export class Host {
+  readonly network: MemoryNetwork;
+  readonly plane: DataPlane;
+  readonly slots: SharedSlots;
+  readonly decisions: DecisionBook;
+  readonly recorder: FlightRecorder;
+  /** As the agent's log tells them. */
+  readonly refusals: LogFields[] = [];
+  readonly log: Record<string, unknown>[] = [];
+  readonly warnings: LogFields[] = [];
+  readonly #agentLog = {
+    ...SILENT_LOG,
+    warn: (text: string, fields?: LogFields) => void this.warnings.push({ text, ...fields }),
+  };
+  /** What the loop would be told. */
+  readonly arrivals = { messages: 0 };
+  /** Host names that connections were for, as the data plane asks for them. */
+  readonly usedNames: string[] = [];
+  /** URLs whose keys some token needs. */
+  readonly wantedKeys: string[] = [];
+  readonly announced: SeriesAnnouncement[] = [];
+  readonly #metrics: SeriesTable;
+  readonly #accessLog: AccessLog;
+  readonly #verifications: Promise<boolean>[] = [];
+  /** Undefined: of before. */
+  readonly opaque: OpaqueStreams | undefined;
+  /** Undefined: each stream of HTTP has a connection of its own. */
+  readonly streams: MeshStreams | undefined;
+  readonly tunnels: TunnelDials;
+  /** Undefined: it knows no links. */
+  readonly mover: RelayMover | undefined;
+
+  constructor(fabric: MemoryFabric, address: string, options: FixtureOptions, bugs: unknown[]) {
+    this.network = fabric.host(address);
+    this.slots = options.slots ?? new SharedSlots(new ArrayBuffer(4096));
+    const wheel = new TimerWheel(() => fabric.clock.nowMs());
+    fabric.clock.drive(wheel);
+    this.#metrics = new SeriesTable({ cells: 16_384 }, (s) => this.announced.push(s));
+    this.decisions = new DecisionBook(
+      { nonce: 1, hashSeed: 2 },
+      {
+        wallMs: () => fabric.clock.wallMs(),
+        log: { ...SILENT_LOG, info: (_, fields) => void this.refusals.push(fields ?? {}) },
+      },
+    );
+    this.#accessLog = new AccessLog(
+      { mode: options.accessLog ?? "off", batchCharsMax: 1 << 20 },
+      {
+        write: (lines) => {
+          for (const line of lines.trim().split("\n")) this.log.push(JSON.parse(line));
+        },
+      },
+    );
+    this.recorder = new FlightRecorder(fabric.clock);
+    this.#accessLog.recorder = this.recorder;
+    const http2 = sharedByThread(options.config?.headersMax ?? DATA_PLANE_DEFAULTS.headersMax, {
+      soon: (task) => void fabric.clock.after(0, task),
+      now: () => fabric.clock.nowMs(),
+      arrivals: this.arrivals,
+      timers: fabric.clock,
+      stage: this.network.stage,
+      webSocketKeys,
+      bug: (error) => bugs.push(error),
+      count: (reason) => this.#metrics.counter("ironmesh_http2_refused_total", { reason }).add(),
+    });
+    const count = (name: string) => (): void => this.#metrics.counter(name).add();
+    const { process } = options;
+    const sockets = process?.network ?? this.network;
+    const links = linksOf(fabric, sockets, process, count("ironmesh_mesh_opaque_cut_total"));
+    const hasLinks = knowsLinks(address, options);
+    this.opaque = options.oldWire?.includes(address)
+      ? undefined
+      : new OpaqueStreams(opaqueConfig(hasLinks), {
+          network: sockets,
+          links,
+          timers: fabric.clock,
+          soon: (task) => void fabric.clock.after(0, task),
+          onCut: count("ironmesh_mesh_opaque_cut_total"),
+          onOldPeer: count("ironmesh_mesh_old_wire_total"),
+        });
+    if (options.sharesConnections === true) {
+      const config = { alpn: ALPN_HTTP, carrierAlpn: CARRIER_ALPN };
+      this.streams = new MeshStreams(
+        hasLinks ? { ...config, linkedAlpn: LINKED.carrier } : config,
+        {
+          network: this.opaque ?? this.network,
+          timers: fabric.clock,
+          soon: (task) => void fabric.clock.after(0, task),
+          bug: (error) => bugs.push(error),
+          refuse: (stream) => this.plane.refuse(stream, "too_many", {}),
+          onRetiring: () => this.plane.closeRetiring(),
+          stage: this.network.stage,
+        },
+      );
+    }
+    const network: Network = this.streams ?? this.opaque ?? this.network;
+    this.tunnels = new TunnelDials(network, http2);
+    this.plane = new DataPlane(
+      { ...DATA_PLANE_DEFAULTS, poisonsBuffers: true, ...options.config },
+      {
+        network: new AppConnections(this.tunnels, http2),
+        http2,
+        clock: fabric.clock,
+        wheel,
+        random: new SeededRandom(options.seed ?? 1),
+        slots: this.slots,
+        buckets: options.buckets ?? new KeyedBuckets([1, 2], bucketMemory(64)),
+        metrics: this.#metrics,
+        accessLog: this.#accessLog,
+        decisions: this.decisions,
+        log: this.#agentLog,
+        tokens: {
+          verify: (token, algorithm, key) => {
+            const verdict = verifyToken(token, algorithm, key);
+            this.#verifications.push(verdict);
+            return verdict;
+          },
+          askKeys: (url) => void this.wantedKeys.push(url),
+        },
+        isLocalAddress: (one) => options.localAddresses?.includes(one) ?? false,
+        userOf: (from) => options.userOf?.(from),
+        useName: (name) => this.usedNames.push(name),
+        shedElsewhere: () => options.shedElsewhere?.(),
+        bug: (error) => bugs.push(error),
+      },
+    );
+    if (hasLinks) this.mover = new RelayMover(this.plane, { ...(process ?? STAYING), links });
+  }
+
+  /** Signatures are verified on another thread, in real time. Resolves when the data plane has all pending verdicts. */
+  async tokensVerified(): Promise<void> {
+    do {
+      await Promise.all(this.#verifications.splice(0));
+      await new Promise((resolve) => setImmediate(resolve)); // a verdict may start the next verification
+    } while (this.#verifications.length > 0);
+  }
+
+  /** What its mesh listener offers. */
+  get alpns(): readonly string[] {
+    if (this.opaque === undefined) return [ALPN_HTTP, ALPN_OPAQUE];
+    const linked = this.mover === undefined ? [] : Object.values(LINKED);
+    return [
+      ...linked,
+      CARRIER_ALPN,
+      ALPN_HTTP,
+      OPAQUE.framedAlpn,
+      ALPN_OPAQUE,
+      ALPN_STANDING,
+      ALPN_HBONE,
+    ];
+  }
+
+  acceptMesh(stream: Stream): void {
+    const take = (one: Stream): void => this.plane.acceptMesh(one);
+    if (stream.mesh?.alpn === ALPN_HBONE)
+      this.plane.acceptTunnels(stream, (peer) => serveHbone(this.plane, stream, peer));
+    else if (this.streams?.accept(stream, take) === true || this.mover?.accept(stream) === true)
+      return;
+    else if (this.opaque?.accept(stream, take) !== true) take(stream);
+  }
+
+  /** As the mesh listener of the agent does: who answers for the server name is asked from its own snapshot. */
+  listenMesh(): void {
+    this.network.listenMesh(15008, {
+      alpns: this.alpns,
+      accept: (stream) => this.acceptMesh(stream),
+      identityOf: (serverName) => {
+        const view = this.plane.view;
+        if (serverName === "") return view?.soleIdentity;
+        const at = view?.tables.inboundByServerName(serverName);
+        return at === undefined ? undefined : view?.snapshot.workloads[at.workload]?.identity;
+      },
+    });
+  }
+
+  /** A local process dials; its end of the connection is returned. */
+  dialOut(to: OriginalDestination, handler: StreamHandler, workload: number | "none" = 0): Stream {
+    const [near, far] = this.network.accept(handler, { address: "127.0.0.1" });
+    this.plane.acceptOutbound(near, to, workload === "none" ? undefined : workload);
+    return far;
+  }
+
+  /** Somebody from elsewhere arrives, in the clear or over the mesh. */
+  arrive(
+    handler: StreamHandler,
+    from: { address: string; mesh?: MeshPeer; to?: OriginalDestination },
+  ): Stream {
+    const [near, far] = this.network.accept(handler, from);
+    if (from.mesh === undefined) this.plane.acceptInbound(near, from.to);
+    else this.plane.acceptMesh(near);
+    return far;
+  }
+
+  records(): Record<string, unknown>[] {
+    this.#accessLog.flush();
+    return this.log;
+  }
+
+  /** Sum over the series of that name whose labels include these. */
+  count(name: string, labels: Record<string, string> = {}): number {
+    const cells = new Float64Array(this.#metrics.memory);
+    return this.announced
+      .filter((s) => s.name === name)
+      .filter((s) => Object.entries(labels).every(([key, value]) => s.labels[key] === value))
+      .reduce((sum, s) => sum + (cells[s.index] ?? 0), 0);
+  }
+}
+
+export class MeshFixture {
+  readonly clock = new VirtualClock();
+  readonly fabric: MemoryFabric;
+  readonly client: Host;
+  readonly server: Host;
+  readonly bugs: unknown[] = [];
+
+  constructor(options: FixtureOptions = {}) {
+    const random = new SeededRandom(options.seed ?? 1);
+    this.fabric = new MemoryFabric(options.network ?? {}, { clock: this.clock, random });
+    for (const one of options.localAddresses ?? []) this.fabric.others.set(one, "10.0.0.2");
+    this.client = new Host(this.fabric, "10.0.0.1", options, this.bugs);
+    this.server = new Host(this.fabric, "10.0.0.2", options, this.bugs);
+    this.server.listenMesh();
+    this.swapClient({});
+    this.swapServer({});
+  }
+
+  swapClient(changes: Partial<Snapshot>): void {
+    this.client.plane.swap(snapshot("10.0.0.1", { workloads: [workload("client")], ...changes }));
+  }
+
+  swapServer(changes: Partial<Snapshot>): void {
+    this.server.plane.swap(snapshot("10.0.0.2", { workloads: [serverWorkload()], ...changes }));
+  }
+}

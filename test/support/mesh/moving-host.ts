@@ -1,0 +1,304 @@
+// A host of the memory network whose agent is upgraded, restarted and killed. Each process has two data threads and the real
+// ParkedRelays. The mailbox, the service manager's store and the listeners' queue are arrays.
+
+import {
+  IGNORE,
+  type Network,
+  type OriginalDestination,
+  type Stream,
+} from "../../../agent/base/net/net.ts";
+import { catchUp, type MovedRelay, socketsOf } from "../../../agent/base/net/relay-state.ts";
+import { SharedSlots } from "../../../agent/base/slots.ts";
+import { ParkedRelays } from "../../../agent/control/upgrade/parked-relays.ts";
+import type { Snapshot } from "../../../agent/policy/snapshot.ts";
+import { TextEnd } from "../base/text-stream.ts";
+import type { MemoryFabric } from "../network/memory-network.ts";
+import { MemoryStream } from "../network/memory-stream.ts";
+import { KernelSocket, MovableSocket } from "../network/movable-socket.ts";
+import { type FixtureOptions, Host, SERVER_ID } from "./mesh-fixture.ts";
+
+/** Messages between threads and processes keep their order. */
+const MESSAGE_MS = 1;
+
+class AgentProcess {
+  readonly threads: readonly Host[];
+  readonly parked: ParkedRelays;
+  readonly #host: MovingHost;
+  readonly #streams: Stream[] = [];
+  #isDead = false;
+  /** On their way. */
+  messages = 0;
+
+  constructor(host: MovingHost) {
+    this.#host = host;
+    const { fabric, address, options, bugs } = host;
+    const slots = new SharedSlots(new ArrayBuffer(4096));
+    this.parked = new ParkedRelays(
+      { relaysMax: host.parkedMax },
+      {
+        timers: { after: (ms, task) => fabric.clock.after(ms, () => this.#isDead || task()) },
+        slots,
+        adopt: (relay) => {
+          this.post(() => this.anyThread.mover?.adopt(relay));
+          return true;
+        },
+        drop: (relay, reason) => {
+          host.drop(relay, reason);
+          this.post(() => this.threads[0]?.mover?.recordLost(relay));
+        },
+      },
+    );
+    const process = this.#deps();
+    this.threads = [0, 1].map(
+      () => new Host(fabric, address, { ...options, slots, process }, bugs),
+    );
+    for (const { plane } of this.threads) plane.swap(host.snapshot);
+    this.parked.serve();
+  }
+
+  #deps(): NonNullable<FixtureOptions["process"]> {
+    const host = this.#host;
+    const keep = (relays: readonly MovedRelay[]) => {
+      if (this.#isDead) return undefined;
+      host.store.add(relays);
+      return () => void (this.#isDead || host.store.delete(relays));
+    };
+    return {
+      network: this.#network(),
+      openSocket: ({ fd }) => this.own(host.sockets[fd] as KernelSocket),
+      park: (relay) => this.post(() => this.parked.add(asJson(relay))),
+      claim: (key, answer) =>
+        this.post(() =>
+          this.parked.claim(key, (relay) => {
+            this.post(() => answer(relay));
+            return true;
+          }),
+        ),
+      keep: host.isManaged ? keep : undefined,
+      onResumed: () => void host.resumed++,
+      onLost: (reason) => void (this.#isDead || host.lost.push(reason)),
+    };
+  }
+
+  #network(): Network {
+    const { fabric, address } = this.#host;
+    const network = fabric.host(address);
+    return {
+      scratch: network.scratch,
+      dial: (target, handler) => {
+        if (this.#isDead) return new MemoryStream(fabric, network, IGNORE);
+        const dialled = network.dial(target, handler);
+        if (target.is === "mesh") return this.track(dialled);
+        const socket = this.own(this.#host.open(dialled));
+        socket.handler = handler;
+        return socket;
+      },
+    };
+  }
+
+  get anyThread(): Host {
+    return this.threads[this.#host.fabric.random.unit() < 0.5 ? 0 : 1] as Host;
+  }
+  get isDrained(): boolean {
+    return this.threads.every(
+      ({ plane, mover }) => plane.openConnections === 0 && mover?.isDrained,
+    );
+  }
+
+  post(task: () => void): void {
+    this.messages++;
+    this.#host.fabric.clock.after(MESSAGE_MS, () => {
+      this.messages--;
+      if (!this.#isDead) task();
+    });
+  }
+  own(kernel: KernelSocket): MovableSocket {
+    return this.track(new MovableSocket(kernel, this.#host.fabric));
+  }
+  track<S extends Stream>(stream: S): S {
+    this.#streams.push(stream);
+    return stream;
+  }
+
+  /** The kernel closes its descriptors. */
+  die(): void {
+    this.#isDead = true;
+    for (const stream of this.#streams)
+      if (!(stream instanceof MovableSocket)) stream.reset();
+      else if (stream.isOpen) stream.letGo();
+  }
+}
+
+const asJson = (relay: MovedRelay): MovedRelay => ({
+  ...relay,
+  facts: JSON.parse(JSON.stringify(relay.facts)),
+});
+
+export class MovingHost {
+  readonly fabric: MemoryFabric;
+  readonly address: string;
+  readonly options: FixtureOptions;
+  readonly bugs: unknown[] = [];
+  readonly sockets: KernelSocket[] = [];
+  readonly store = new Set<readonly MovedRelay[]>();
+  readonly lost: string[] = [];
+  /** All there ever were. */
+  readonly processes: AgentProcess[] = [];
+  snapshot: Snapshot;
+  isManaged = true;
+  parkedMax = 1_000;
+  resumed = 0;
+  #current: AgentProcess | undefined;
+  /** Processes that were replaced by an upgrade. */
+  #old: AgentProcess[] = [];
+  readonly #queue: Stream[] = [];
+
+  constructor(fabric: MemoryFabric, snapshot: Snapshot, options: FixtureOptions) {
+    this.fabric = fabric;
+    this.address = snapshot.host.name;
+    this.snapshot = snapshot;
+    this.options = options;
+  }
+
+  get threads(): readonly Host[] {
+    return this.processes.flatMap(({ threads }) => threads);
+  }
+  /** It serves, and no old process has a connection. */
+  get isSettled(): boolean {
+    return (
+      this.#current !== undefined &&
+      this.#old.every((one) => one.isDrained && one.parked.size + one.messages === 0)
+    );
+  }
+  get isServing(): boolean {
+    return this.#current !== undefined;
+  }
+
+  start(relays: readonly MovedRelay[] = []): AgentProcess {
+    const process = new AgentProcess(this);
+    this.processes.push(process);
+    this.#current = process;
+    for (const relay of relays) process.parked.add(relay);
+    this.fabric.host(this.address).listenMesh(15008, {
+      alpns: process.anyThread.alpns,
+      identityOf: () => SERVER_ID,
+      accept: (stream) => this.#accept(stream),
+    });
+    for (const stream of this.#queue.splice(0)) if (stream.isOpen) this.#accept(stream);
+    return process;
+  }
+
+  #accept(stream: Stream): void {
+    const process = this.#current;
+    if (process === undefined) {
+      stream.pause();
+      this.#queue.push(stream);
+      return;
+    }
+    stream.resume();
+    process.anyThread.acceptMesh(process.track(stream));
+  }
+
+  swap(snapshot: Snapshot): void {
+    this.snapshot = snapshot;
+    for (const { plane } of this.#current?.threads ?? []) plane.swap(snapshot);
+  }
+
+  /** A program of this host dials `to`. With `from`, a client of that address without an agent does. */
+  connect(to: OriginalDestination, from?: string): TextEnd {
+    const process = this.#serving;
+    const end = new TextEnd();
+    const [near, far] = this.fabric
+      .host(this.address)
+      .accept(end, { address: from ?? "127.0.0.1" });
+    const socket = process.own(this.open(near));
+    if (from === undefined) process.anyThread.plane.acceptOutbound(socket, to, 0);
+    else process.anyThread.plane.acceptInbound(socket, to);
+    return end.attach(far);
+  }
+
+  open(stream: Stream): KernelSocket {
+    const socket = new KernelSocket(this.sockets.length, stream);
+    this.sockets.push(socket);
+    return socket;
+  }
+
+  drop(relay: MovedRelay, reason: string): void {
+    for (const { fd } of socketsOf(relay)) this.sockets[fd]?.stream.reset();
+    this.lost.push(reason);
+  }
+
+  get #serving(): AgentProcess {
+    if (this.#current === undefined) throw new Error(`no agent runs on ${this.address}`);
+    return this.#current;
+  }
+
+  upgrade(): void {
+    const old = this.#serving;
+    const next = this.start();
+    this.#old.push(old);
+    old.parked.passOn((relays) => {
+      if (this.fabric.random.unit() < 0.2) return "full";
+      for (const relay of relays) next.post(() => next.parked.add(relay));
+      return "sent";
+    });
+    old.post(() => {
+      for (const { plane, streams, mover } of old.threads) {
+        plane.handOver(900_000);
+        streams?.drain();
+        mover?.moveOut();
+      }
+    });
+  }
+
+  restart(downMs: number): void {
+    const old = this.#serving;
+    this.#current = undefined;
+    old.parked.hold();
+    old.post(() => {
+      for (const { mover } of old.threads) mover?.moveOut(5_000);
+    });
+    // As `drained` does, this comes behind the last message that parks a relay.
+    const look = (): void => {
+      if (old.isDrained) old.post(end);
+      else this.fabric.clock.after(10, look);
+    };
+    const end = (): void => {
+      const stored: MovedRelay[] = [];
+      old.parked.passOn((relays) => (stored.push(...relays) > 0 ? "sent" : "failed"));
+      this.fabric.clock.after(10, () => this.#replace(old, stored, downMs));
+    };
+    this.fabric.clock.after(10, look);
+  }
+
+  kill(downMs: number): void {
+    this.#replace(this.#serving, [], downMs);
+  }
+
+  #replace(old: AgentProcess, stored: readonly MovedRelay[], downMs: number): void {
+    for (const process of [old, ...this.#old.splice(0)]) process.die();
+    this.#current = undefined;
+    const kept = [...stored, ...[...this.store].flat()];
+    this.store.clear();
+    const held = new Set(kept.flatMap(socketsOf).map(({ fd }) => fd));
+    // A closed socket that still has an owner sends its last bytes: an agent waits for those (Loop.leftovers).
+    for (const { fd, stream, owner, resetsOnClose } of this.sockets)
+      if (!held.has(fd) && !owner) stream[resetsOnClose ? "reset" : "close"]();
+    this.fabric.clock.after(downMs, () => this.start(this.#recover(kept)));
+  }
+
+  /** As Parcels.recover(). */
+  #recover(kept: readonly MovedRelay[]): MovedRelay[] {
+    const seen = new Set<number | undefined>();
+    return kept.flatMap((relay) => {
+      const [first] = socketsOf(relay);
+      if (seen.has(first?.fd)) return [];
+      seen.add(first?.fd);
+      if (first?.counters === undefined) return [relay];
+      const now = catchUp(asJson(relay), ({ fd }) => this.sockets[fd]?.counters);
+      if (typeof now !== "string") return [now];
+      this.drop(relay, now);
+      return [];
+    });
+  }
+}

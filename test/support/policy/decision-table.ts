@@ -1,0 +1,46 @@
+// Reads the tables of test/decisions: policies, requests and answers as a person writes them.
+import { parse } from "yaml";
+import { type PlacedRow, readRows } from "../base/table-sections.ts";
+
+export interface DecisionCase {
+  readonly section: string;
+  readonly policies: string;
+  readonly line: number;
+  readonly name: string;
+  readonly caller: string;
+  readonly request: string;
+  readonly token: string;
+  /** Empty: the one that serves what is asked. */
+  readonly port: string;
+  readonly answer: string;
+}
+export interface TokenRow {
+  readonly signer: string;
+  readonly claims: Readonly<Record<string, unknown>>;
+}
+
+export class DecisionTables {
+  readonly cases: DecisionCase[] = [];
+  readonly tokens = new Map<string, TokenRow>();
+
+  constructor(text: string) {
+    for (const placed of readRows(text)) this.#take(placed);
+  }
+
+  /** The cases of each heading. */
+  get sections(): [string, readonly DecisionCase[]][] {
+    return [...Map.groupBy(this.cases, ({ section }) => section)];
+  }
+
+  #take({ row, line, section, yaml: policies }: PlacedRow): void {
+    const { case: name = "", caller = "default/client", request = "", token = "-" } = row;
+    if (row["claims"] !== undefined) {
+      this.tokens.set(token, { signer: row["signed by"] ?? "", claims: parse(row["claims"]) });
+      return;
+    }
+    const { port = "", answer = "" } = row;
+    if (request === "" || answer === "")
+      throw new Error(`line ${line}: a row needs a request and an answer`);
+    this.cases.push({ section, policies, line, name, caller, request, token, port, answer });
+  }
+}

@@ -1,0 +1,75 @@
+import type { JWK } from "jose";
+import { exportJWK, generateKeyPair } from "jose";
+import Provider from "oidc-provider";
+import { freePort } from "../base/free-port.ts";
+
+const SECRET = "a-secret-of-a-test-client";
+
+export interface OidcIssuer {
+  readonly url: string;
+  /** By the grant of client credentials (RFC 6749 4.4), for that audience. */
+  token(client: string, audience?: string, scope?: string): Promise<string>;
+  stop(): Promise<void>;
+}
+
+/** A private key that an issuer signs by. */
+export async function issuerKey(kid: string): Promise<JWK> {
+  const { privateKey } = await generateKeyPair("RS256", { extractable: true });
+  return { ...(await exportJWK(privateKey)), kid, alg: "RS256", use: "sig" };
+}
+
+export async function startIssuer(keys: readonly JWK[], port = 0): Promise<OidcIssuer> {
+  const { warn, info } = console; // it tells at length that it is made for production
+  console.warn = console.info = () => {};
+  const place = port === 0 ? await freePort() : port;
+  const url = `http://127.0.0.1:${place}`;
+  const provider = new Provider(url, {
+    jwks: { keys: [...keys] as never },
+    clients: ["web", "batch"].map((client_id) => ({
+      client_id,
+      client_secret: SECRET,
+      grant_types: ["client_credentials"],
+      redirect_uris: [],
+      response_types: [],
+    })),
+    ttl: { ClientCredentials: 600 },
+    features: {
+      devInteractions: { enabled: false },
+      clientCredentials: { enabled: true },
+      resourceIndicators: {
+        enabled: true,
+        getResourceServerInfo: (_context, resource) => ({
+          scope: "read write",
+          audience: resource.slice("urn:".length),
+          accessTokenFormat: "jwt",
+          accessTokenTTL: 600,
+        }),
+      },
+    },
+  });
+  const server = provider.listen(place, "127.0.0.1");
+  await new Promise((resolve) => server.once("listening", resolve));
+  Object.assign(console, { warn, info });
+  return {
+    url,
+    token: async (client, audience = "orders", scope = "read") => {
+      const answer = await fetch(`${url}/token`, {
+        method: "POST",
+        headers: { authorization: `Basic ${btoa(`${client}:${SECRET}`)}` },
+        body: new URLSearchParams({
+          grant_type: "client_credentials",
+          scope,
+          resource: `urn:${audience}`,
+        }),
+      });
+      const { access_token: token } = (await answer.json()) as { access_token?: string };
+      if (token === undefined) throw new Error(`the issuer gave no token: ${answer.status}`);
+      return token;
+    },
+    stop: () =>
+      new Promise((resolve) => {
+        server.close(() => resolve());
+        server.closeAllConnections();
+      }),
+  };
+}

@@ -1,0 +1,203 @@
+// Two meshes for the browser tests and the documentation's pictures: a shop of 5 services, and a company of 300.
+// The server is real; the traffic is made up and reported over real sessions.
+import { type DecisionRecord, hostTag } from "../../../agent/api/session/decisions.ts";
+import { EDGE_REPORT_INTERVAL_MS, type EdgeSample } from "../../../agent/api/session/edges.ts";
+import { edgeKeyOf, type FailedCall, type Recall } from "../../../agent/api/session/recordings.ts";
+import type { ServerMessage } from "../../../agent/api/session/session.ts";
+import { SPEAKS_WATCHES } from "../../../agent/api/session/watches.ts";
+import { ReportingMesh, sample, TRUST_DOMAIN } from "../server/reporting-mesh.ts";
+
+const MINUTE_MS = 60_000;
+const TEAMS = "web accounts search catalog cart orders payments shipping billing mail media data";
+const PARTS = `api auth cache config cron db edge events export feed files import index jobs ledger locks
+  notify queue quota report rules store sync tokens worker`;
+
+interface Call {
+  /** NAMESPACE/NAME. The namespace is also the name of the host. */
+  readonly from: string;
+  readonly to: string;
+  readonly perSecond: number;
+  readonly trouble?: "failing" | "refused" | "plaintext";
+}
+
+export interface Showcase {
+  readonly mesh: ReportingMesh;
+  close(): Promise<void>;
+}
+
+/** With 20 hours of history, in which one outage lies 6 hours back. */
+export function shop(): Promise<Showcase> {
+  const calls: Call[] = [
+    { from: "default/web", to: "default/cart", perSecond: 42 },
+    { from: "default/web", to: "default/catalog", perSecond: 120 },
+    { from: "default/web", to: "default/payments", perSecond: 2, trouble: "refused" },
+    { from: "default/cart", to: "default/catalog", perSecond: 18, trouble: "plaintext" },
+    { from: "default/cart", to: "default/orders", perSecond: 12 },
+    { from: "default/orders", to: "default/payments", perSecond: 9, trouble: "failing" },
+  ];
+  return start(calls, 20 * 60);
+}
+
+/** 12 namespaces of 25 services. `payments-ledger` fails. */
+export function company(): Promise<Showcase> {
+  const [teams, parts] = [TEAMS.split(" "), PARTS.split(/\s+/)];
+  const calls = teams.flatMap((team, t) => {
+    const at = (i: number): string => `${team}/${team}-${parts[i]}`;
+    const inside = parts.slice(1).map((part, i): Call => {
+      const call = {
+        from: at(Math.floor(i / 4)),
+        to: at(i + 1),
+        perSecond: 2 + ((i * 7 + t) % 30),
+      };
+      return team === "payments" && part === "ledger" ? { ...call, trouble: "failing" } : call;
+    });
+    const others = [teams[2 * t + 1], teams[2 * t + 2], t % 3 === 2 ? teams[t + 1] : undefined];
+    const outside = others.flatMap((other, i) =>
+      other === undefined
+        ? []
+        : { from: at(i + 1), to: `${other}/${other}-api`, perSecond: 60 - t },
+    );
+    return [...inside, ...outside];
+  });
+  return start(calls, 15);
+}
+
+async function start(calls: readonly Call[], minutes: number): Promise<Showcase> {
+  const mesh = await ReportingMesh.start();
+  const names = [...new Set(calls.flatMap(({ from, to }) => [from, to]))];
+  await mesh.apply([...names.map(workloadOf), ...policiesOf(calls)]);
+  const hosts = Map.groupBy(names, hostOf);
+  for (const [i, [host, own]] of [...hosts].entries()) {
+    await mesh.joinAs(host, `10.0.0.${i + 1}`, { speaks: [SPEAKS_WATCHES] }, ...own);
+    const agent = mesh.agent(host);
+    agent.socket.on("message", (data) => {
+      const message = JSON.parse(String(data)) as ServerMessage;
+      if (message.type !== "watch") return;
+      const nowMs = Date.now() + minutes * MINUTE_MS;
+      const found = recalled(message.watch as Recall, calls, names, host, nowMs);
+      const rest = { skipped: 0, isNew: false, isLogged: false, unseenConnections: 0 };
+      const answer = { ...rest, lines: found.map((one) => JSON.stringify(one)) };
+      agent.say({ type: "watch", turn: message.turn, answer });
+    });
+  }
+  const report = async (minutesAgo: number, overMs: number): Promise<void> => {
+    for (const [host, own] of Map.groupBy(calls, ({ from }) => hostOf(from)))
+      await mesh.tell(
+        host,
+        own.map((call) => sampleOf(call, minutesAgo, overMs)),
+        overMs,
+      );
+  };
+  for (let ago = minutes; ago > 0; ago--) {
+    mesh.pass(MINUTE_MS);
+    await report(ago, MINUTE_MS);
+  }
+  let reporting = Promise.resolve();
+  const timer = setInterval(() => {
+    reporting = reporting.then(() => report(0, EDGE_REPORT_INTERVAL_MS));
+  }, EDGE_REPORT_INTERVAL_MS);
+  const close = async (): Promise<void> => {
+    clearInterval(timer);
+    await reporting;
+    await mesh.close();
+  };
+  return { mesh, close };
+}
+
+const hostOf = (name: string): string => `${name.split("/")[0]}-1`.replace("default", "shop");
+
+function workloadOf(title: string, i: number) {
+  const [namespace, name] = title.split("/");
+  const services = [{ name, ports: [{ port: 80, targetPort: 8_000 + i, protocol: "HTTP" }] }];
+  return {
+    ...{ apiVersion: "ironmesh.dev/v1", kind: "Workload" },
+    metadata: { name, namespace, labels: { app: name, version: "v1" } },
+    spec: { hosts: [hostOf(title)], serviceAccount: name, process: { uid: 30_000 + i }, services },
+  };
+}
+
+/** Each called service admits the callers that are not refused. */
+function policiesOf(calls: readonly Call[]) {
+  const admitted = calls.filter(({ trouble }) => trouble !== "refused");
+  return [...Map.groupBy(admitted, ({ to }) => to)].map(([title, own]) => {
+    const [namespace, app] = title.split("/");
+    const principals = own.map(({ from }) => `${TRUST_DOMAIN}/ns/${from.replace("/", "/sa/")}`);
+    return {
+      ...{ apiVersion: "security.istio.io/v1", kind: "AuthorizationPolicy" },
+      metadata: { name: `to-${app}`, namespace },
+      spec: { selector: { matchLabels: { app } }, rules: [{ from: [{ source: { principals } }] }] },
+    };
+  });
+}
+
+/** The last path is long and has no place for a line break. */
+const PATHS = ["/charges", "/refunds/8841", `/receipts/${"5f0c1d9e".repeat(12)}`];
+
+/** A host's answer to the flight recorder: three calls for each troubled edge. `names`: all workloads, in the order of their ports. */
+function recalled(
+  { kind, edge }: Recall,
+  calls: readonly Call[],
+  names: readonly string[],
+  host: string,
+  nowMs: number,
+): (FailedCall | DecisionRecord)[] {
+  return calls.flatMap((call, c) => {
+    const { source, destination, service } = sampleOf(call, 0, 0);
+    const isRefused = call.trouble === "refused";
+    const isAsked =
+      kind === "refusals"
+        ? isRefused && hostOf(call.to) === host
+        : edge === edgeKeyOf("source", source, source.identity, service);
+    if (!isAsked) return [];
+    const [address, port] = ["10.0.0.1", 8_000 + names.indexOf(call.to)];
+    return PATHS.map((path, i): FailedCall | DecisionRecord => {
+      const decision: DecisionRecord = {
+        ...{ id: `${hostTag(host)}-0000${i}-${c}`, cause: "authorization", epoch: 1, version: 1 },
+        by: `${destination.namespace}/to-${destination.workload}`,
+        ...{ firstAtMs: nowMs - MINUTE_MS, lastAtMs: nowMs - 1_000 * i, times: 1_200 >> (4 * i) },
+        from: { identity: source.identity, address },
+        to: { workload: call.to, service, address, port },
+        request: { method: "POST", path, host: destination.workload, headers: [], notKept: [] },
+      };
+      if (kind === "refusals") return decision;
+      return {
+        ...{ id: `${c}-${i}`, agoMs: 1_000 * i, protocol: "http", method: "POST", path },
+        ...{ durationMs: 3 + 40 * i, endpoint: `${address}:${port}` },
+        requestId: `7d1f6c0${i}-52be-4c1a-9a37-0e6b8f4d2c91`,
+        traceId: i === 0 ? "0af7651916cd43dd8448eb211c80319c" : undefined,
+        ...(isRefused
+          ? { status: 403, flags: "-", decision }
+          : { status: 503, flags: "UF", attempts: 3 }),
+      };
+    });
+  });
+}
+
+function sampleOf(call: Call, minutesAgo: number, overMs: number): EdgeSample {
+  const [source, destination] = [call.from, call.to].map((title) => {
+    const [namespace = "", workload = ""] = title.split("/");
+    const identity = `spiffe://${TRUST_DOMAIN}/ns/${namespace}/sa/${workload}`;
+    return { workload, namespace, identity };
+  }) as [EdgeSample["source"], EdgeSample["source"]];
+  const load =
+    0.65 + 0.35 * Math.cos(minutesAgo / 200) + 0.02 * Math.sin(Math.floor(minutesAgo / 5) ** 2);
+  const requests = Math.round((call.perSecond * load * overMs) / 1_000);
+  const isOutage = Math.abs(minutesAgo - 360) < 12;
+  const isFailing = isOutage || (call.trouble === "failing" && minutesAgo < 25);
+  const failed = isFailing ? Math.round(requests * 0.2) : 0;
+  const refused = call.trouble === "refused" && minutesAgo < 90 ? requests - failed : 0;
+  const slow = Math.round(requests * (isFailing ? 0.12 : 0.06 + 0.05 * load));
+  return sample("", "", {
+    ...{ source, destination, requests, failed },
+    service: `${destination.workload}.${destination.namespace}.mesh`,
+    security: call.trouble === "plaintext" ? "none" : "mutual_tls",
+    answers: [
+      { status: 503, flags: "UF", count: failed },
+      { status: 403, flags: "-", count: refused },
+    ].filter(({ count }) => count > 0),
+    latencies: [
+      [3, requests - slow],
+      [isFailing ? 6 : 5, slow],
+    ],
+  });
+}

@@ -1,0 +1,44 @@
+// A client of the user productpage that calls without a pause while something happens to an agent.
+import { eventually } from "../../support/hosts/hosts.ts";
+import type { Machine } from "./machine.ts";
+
+export interface Calls {
+  /** Status codes; 000: no answer. */
+  readonly answers: readonly string[];
+  /** All that curl printed. */
+  readonly complaints: string;
+  readonly longestMs: number;
+}
+
+/** Calls without end, one connection each, each started after the last one ended; stops when told. `more`: options of curl. */
+const callsWith = (url: string, more: string): string =>
+  `: > /tmp/calls; while [ ! -e /tmp/stop ]; do curl -sS -m 15 ${more} -o /dev/null -w '%{http_code} %{time_total}\\n' ${url} >> /tmp/calls 2>> /tmp/calls || true; done`;
+export async function callsOf(
+  machine: Machine,
+  url: string,
+  act: () => Promise<void>,
+  more = "",
+): Promise<Calls> {
+  await machine.sh(
+    `rm -f /tmp/stop; systemd-run -q --uid=productpage --unit=calls bash -c "${callsWith(url, more).replaceAll("$", "\\$").replaceAll('"', '\\"')}"`,
+  );
+  const count = async (): Promise<number> =>
+    Number(await machine.sh("grep -c . /tmp/calls || true"));
+  await eventually("calls run", async () => (await count()) > 20);
+  await act();
+  const there = await count();
+  await eventually("calls go on", async () => (await count()) > there + 20, 30_000);
+  const lines = (
+    await machine.sh(
+      "touch /tmp/stop; while systemctl -q is-active calls; do sleep 0.1; done; cat /tmp/calls",
+    )
+  ).split("\n");
+  const calls = lines.filter((line) => /^\d{3} /.test(line)); // the rest is curl's complaints
+  for (const complaint of lines.filter((line) => !/^\d{3} /.test(line))) console.log(complaint);
+  const longestMs = Math.max(...calls.map((line) => 1_000 * Number(line.split(" ")[1])));
+  return {
+    answers: calls.map((line) => line.slice(0, 3)),
+    complaints: lines.join("\n"),
+    longestMs,
+  };
+}
