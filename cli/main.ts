@@ -62,7 +62,7 @@ async function redirect(verb: RedirectVerb, options: AgentOptions, how: ApplyOpt
       import("../agent/control/config/stored-snapshot.ts"),
       import("../agent/os/host/host-facts.ts"),
       import("../agent/os/process/exec.ts"),
-      import("../agent/api/session/mesh-wire.ts"),
+      import("../agent/api/schema/constants.ts"),
       import("../agent/os/host/host-users.ts"),
       Promise.all([
         import("../agent/control/host/resolver-watcher.ts"),

@@ -3,7 +3,7 @@ import { randomBytes } from "node:crypto";
 import { chmodSync, mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { REGISTRY_SOURCE } from "../agent/api/operator/discovered.ts";
-import { ROOT_NAMESPACE } from "../agent/api/resource.ts";
+import { ROOT_NAMESPACE } from "../agent/api/schema/constants.ts";
 import { SERVER_MEMBER, speaksMembers } from "../agent/api/session/gossip.ts";
 import type { MeshSettings } from "../agent/api/session/session.ts";
 import { type Clock, SeededRandom, type Timer, type Timers } from "../agent/base/clock.ts";

@@ -2,19 +2,12 @@
 // Kubernetes kind to skip, something Istio has that we do not yet, or nothing we know.
 
 import { kindsOfEnvoy, refuseForEnvoy } from "./envoy-kinds.ts";
-import {
-  DEFAULT_NAMESPACE,
-  groupOf,
-  isKind,
-  KIND_NAMES,
-  KINDS,
-  type Kind,
-  kindOf,
-  typeOf,
-} from "./resource.ts";
-import { type Finding, isMapping, missing, readMetadata, unknownField } from "./schema/metadata.ts";
+import { groupOf, isKind, KIND_NAMES, KINDS, type Kind, kindOf, typeOf } from "./resource.ts";
+import { DEFAULT_NAMESPACE } from "./schema/constants.ts";
+import type { ResourceDocument } from "./schema/document.ts";
+import { isMapping } from "./schema/document.ts";
+import { type Finding, missing, readMetadata, unknownField } from "./schema/metadata.ts";
 import { suggest } from "./schema/suggest.ts";
-import type { ResourceDocument } from "./session/session.ts";
 
 export interface Envelope {
   readonly apiVersion: string;

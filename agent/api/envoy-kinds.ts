@@ -1,5 +1,7 @@
 // Istio's kinds that configure Envoy itself. No Envoy runs here, so they are refused, with what does the same here for the patches that people write most.
-import { type Finding, isMapping } from "./schema/metadata.ts";
+
+import { isMapping } from "./schema/document.ts";
+import type { Finding } from "./schema/metadata.ts";
 
 const DECIDE =
   "to let a program of yours decide about requests, write an AuthorizationPolicy with `action: CUSTOM`";

@@ -1,7 +1,7 @@
 // Which network a host is in, by Istio's label: hosts of one network reach each other directly.
 // https://istio.io/latest/docs/ops/deployment/deployment-models/#multiple-networks
 import { readWorkload, titleOf } from "./resource.ts";
-import type { ResourceDocument } from "./session/session.ts";
+import type { ResourceDocument } from "./schema/document.ts";
 
 export const NETWORK = "topology.istio.io/network";
 

@@ -27,11 +27,11 @@ import { sidecarSpec } from "./networking/sidecar.ts";
 import { virtualServiceSpec } from "./networking/virtual-service.ts";
 import { workloadGroupSpec } from "./networking/workload-group.ts";
 import { canonicalJson, type Kind, typeOf } from "./resource.ts";
+import type { ResourceDocument } from "./schema/document.ts";
 import { DRY_RUN, isDryRun } from "./schema/policy-values.ts";
 import { SYSTEM_NAMESPACE } from "./schema/spiffe.ts";
 import { requestAuthenticationSpec } from "./security/request-authentication.ts";
 import { authorizationPolicySpec, peerAuthenticationSpec } from "./security/security.ts";
-import type { ResourceDocument } from "./session/session.ts";
 import { UNIT_BYTES_MAX } from "./session/session.ts";
 import { telemetrySpec } from "./telemetry/telemetry.ts";
 

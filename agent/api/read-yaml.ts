@@ -12,7 +12,7 @@ import {
 import type { Problem } from "../base/result.ts";
 import { checkResource, type FieldPath } from "./parse-resource.ts";
 import { refOf, titleOf } from "./resource.ts";
-import type { ResourceDocument } from "./session/session.ts";
+import type { ResourceDocument } from "./schema/document.ts";
 
 export const TEXT_LENGTH_MAX = 16 * 1024 * 1024;
 export const DOCUMENTS_MAX = 20_000;

@@ -23,9 +23,9 @@ import type { ServiceEntrySpec, WorkloadEntrySpec } from "./networking/service-e
 import type { SidecarSpec } from "./networking/sidecar.ts";
 import type { VirtualServiceSpec } from "./networking/virtual-service.ts";
 import type { WorkloadGroupSpec } from "./networking/workload-group.ts";
+import type { ResourceDocument } from "./schema/document.ts";
 import type { RequestAuthenticationSpec } from "./security/request-authentication.ts";
 import type { AuthorizationPolicySpec, PeerAuthenticationSpec } from "./security/security.ts";
-import type { ResourceDocument } from "./session/session.ts";
 import type { TelemetrySpec } from "./telemetry/telemetry.ts";
 
 export interface SpecOfKind {
@@ -184,12 +184,6 @@ export const typeOf = (kind: Kind): Pick<ResourceDocument, "apiVersion" | "kind"
 export const SUPPORTED_KINDS: readonly string[] = KIND_NAMES.flatMap((kind) =>
   KINDS[kind].versions.map((version) => `${KINDS[kind].group}/${version}/${typeOf(kind).kind}`),
 );
-
-export const DEFAULT_NAMESPACE = "default";
-/** Policies here hold for every namespace. */
-export const ROOT_NAMESPACE = "istio-system";
-/** The only name of a MeshConfig, in the root namespace: so there is one at most. */
-export const MESH_CONFIG_NAME = "mesh";
 
 export const isKind = (name: string): name is Kind => Object.hasOwn(KINDS, name);
 export const groupOf = (apiVersion: string): string =>

@@ -34,8 +34,8 @@ import {
   readWorkloadEntry,
   readWorkloadGroup,
 } from "./resource.ts";
+import type { ResourceDocument } from "./schema/document.ts";
 import type { AuthorizationPolicySpec } from "./security/security.ts";
-import type { ResourceDocument } from "./session/session.ts";
 
 export function summaryOf(doc: ResourceDocument): string {
   const kind = kindOf(doc);

@@ -9,9 +9,9 @@ import type {
   StreamHandler,
 } from "../base/net/net.ts";
 import { err, type Result } from "../base/result.ts";
-import { APP_MARK, NEIGHBOUR_MARK, PUBLISHED_MARK } from "../redirect/plan/rules.ts";
 import { type Loop, SCRATCH_AT, STAGE_AT, STAGE_BYTES } from "./loop/loop.ts";
 import { connectTcp, connectUnix } from "./loop/socket.ts";
+import { APP_MARK, NEIGHBOUR_MARK, PUBLISHED_MARK } from "./sys/marks.ts";
 import { OwnSources } from "./tcp/source-address.ts";
 import { SCRATCH_END, TcpStream } from "./tcp/tcp.ts";
 import type { AppDials } from "./tcp/transparent-dial.ts";

@@ -2,7 +2,7 @@
 // Connect Discovery 1.0). What comes is bounded in time and size, and read for keys alone.
 import { readFile } from "node:fs/promises";
 import type { IncomingMessage } from "node:http";
-import { isMapping } from "../api/schema/metadata.ts";
+import { isMapping } from "../api/schema/document.ts";
 import {
   KEY_SET_CHARS_MAX,
   keysUrlProblem,

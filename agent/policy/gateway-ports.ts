@@ -1,8 +1,8 @@
 // Ports on which an agent takes clients of its own (Istio's Gateway), as the data path reads them.
 import type { TlsTerms } from "../base/net/tls-settings.ts";
+import type { GatewaySettings, InboundPort, LocalWorkload } from "./local-workload.ts";
 import { wildcardHolds } from "./match/hosts.ts";
 import type { HttpRoute, TcpRoute } from "./routing.ts";
-import type { GatewaySettings, InboundPort, LocalWorkload } from "./snapshot.ts";
 
 export interface GatewayPort {
   /** Index into Snapshot.workloads. The agent serves the port as this workload: its policies, tokens and limits hold, and it is the caller. */
@@ -98,13 +98,4 @@ export function tlsServerFor(
       length = host.length;
     }
   return found;
-}
-
-/** Lower case, without port and final dot; an IPv6 address without its brackets. */
-export function bareHost(authority: string): string {
-  const lower = authority.toLowerCase();
-  if (lower.startsWith("[")) return lower.slice(1, lower.indexOf("]"));
-  const colon = lower.indexOf(":");
-  const host = colon < 0 ? lower : lower.slice(0, colon);
-  return host.endsWith(".") ? host.slice(0, -1) : host;
 }

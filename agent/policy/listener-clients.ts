@@ -1,6 +1,5 @@
 // The scope of a policy: all calls to a workload, those to some of its ports, or those of clients of some Gateways.
-import { bareHost } from "./gateway-ports.ts";
-import { wildcardHolds } from "./match/hosts.ts";
+import { bareHost, wildcardHolds } from "./match/hosts.ts";
 
 export interface PolicyReach {
   /** Ports of the app, of a policy with targets. Undefined: all. */

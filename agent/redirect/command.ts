@@ -2,13 +2,14 @@
 // agent is away too.
 
 import { statSync } from "node:fs";
+import { unmapped } from "../base/net/ip-text.ts";
 import { err, ok, type Result } from "../base/result.ts";
 import { ConntrackSocket } from "../os/netlink/conntrack-socket.ts";
 import type { Runner } from "../os/process/exec.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import { chooseBackend, describePlan } from "./backends/apply.ts";
 import { applyGuarded, guardedStatus, removeGuarded } from "./guard/apply.ts";
-import { listBypasses, unmapped } from "./guard/bypasses.ts";
+import { listBypasses } from "./guard/bypasses.ts";
 import { listTaken } from "./guard/exemptions.ts";
 import { withinAbilities } from "./guard/guard.ts";
 import { type HolderPlace, startHolder } from "./guard/owner-process.ts";

@@ -16,10 +16,10 @@ import {
 } from "../os/netlink/netfilter.ts";
 import type { NetfilterStandby } from "../os/netlink/netfilter-timer.ts";
 import { errnoName } from "../os/sys/libc.ts";
+import type { Family } from "../os/sys/marks.ts";
 import { setName } from "./backends/iptables.ts";
 import { NFT_TABLE, nftSet } from "./backends/nft.ts";
 import type { RedirectPlan } from "./plan/plan.ts";
-import type { Family } from "./plan/rules.ts";
 
 /** How long an entry lasts, and when the main thread renews it at the latest. ipsets accept only whole seconds. */
 const LIFETIMES = {

@@ -1,9 +1,10 @@
 // Whether this host's kernel and programs can do what the redirect needs, known before a host joins: a plan with one of everything
 // is applied in an empty network namespace and compared there.
+
+import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../api/schema/constants.ts";
 import { err, ok, type Result } from "../base/result.ts";
 import { hasOnlyCgroupV1 } from "../os/host/slice.ts";
 import type { Runner } from "../os/process/exec.ts";
-import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../policy/compile/inputs/allocators.ts";
 import { applyRedirect, chooseBackend, redirectStatus } from "./backends/apply.ts";
 import type { EmptyNetwork } from "./empty-network.ts";
 import { findGaps, type Gap } from "./guard/capabilities.ts";

@@ -1,7 +1,8 @@
 // Plaintext connections that are older than their port's declaration: reset where the port is STRICT, otherwise left to end by themselves.
 import type { Log } from "../base/log.ts";
 import type { Result } from "../base/result.ts";
-import type { InboundPort, Snapshot } from "../policy/snapshot.ts";
+import type { InboundPort } from "../policy/local-workload.ts";
+import type { Snapshot } from "../policy/snapshot.ts";
 import type { Bypass, Guarded } from "./guard/bypasses.ts";
 
 export interface OldConnectionsDeps {

@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import type { Listening } from "../os/host/listening.ts";
-import type { ProcessSelector, Snapshot } from "../policy/snapshot.ts";
+import type { ProcessSelector } from "../policy/local-workload.ts";
+import type { Snapshot } from "../policy/snapshot.ts";
 import { withTaken } from "./port-conflicts.ts";
 
 const [SHOP, OTHER, ROOT] = [1001, 1002, 0];

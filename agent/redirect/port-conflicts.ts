@@ -3,7 +3,8 @@
 import { placeText } from "../base/net/listen-address.ts";
 import type { Listening } from "../os/host/listening.ts";
 import { slicePath } from "../os/host/slice.ts";
-import type { InboundPort, LocalWorkload, Snapshot } from "../policy/snapshot.ts";
+import type { InboundPort, LocalWorkload } from "../policy/local-workload.ts";
+import type { Snapshot } from "../policy/snapshot.ts";
 import type { HostOwners } from "./redirect-input.ts";
 
 export interface HostSockets {

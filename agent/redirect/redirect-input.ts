@@ -1,18 +1,20 @@
 // What the redirect should be for a snapshot: which processes are whose on this host, which ports and endpoints it takes.
+
+import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../api/schema/constants.ts";
 import { isCgroupPath } from "../base/net/cgroup-path.ts";
 import { isLoopback } from "../base/net/ip-text.ts";
 import { readPlace } from "../base/net/listen-address.ts";
+import type { Owner } from "../os/host/cgroup.ts";
 import type { ContainerBridge } from "../os/host/container-bridges.ts";
 import type { SliceState } from "../os/host/slice.ts";
 import { addressesOf } from "../policy/clusters.ts";
-import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../policy/compile/inputs/allocators.ts";
+import type { LocalWorkload, ProcessSelector } from "../policy/local-workload.ts";
 import { cgroupsOf, containersOf } from "../policy/lookup/process-selectors.ts";
-import type { LocalWorkload, ProcessSelector, Snapshot } from "../policy/snapshot.ts";
+import type { Snapshot } from "../policy/snapshot.ts";
 import type { HolderPlace } from "./guard/owner-process.ts";
 import {
   type AddressPort,
   checkOwner,
-  type Owner,
   ownerText,
   type RedirectInput,
   refuseAppPort,

@@ -1,22 +1,6 @@
-// gateways.ts of one data thread, loaded once a snapshot has a gateway's port: hosts that are not at the edge do not pay for it.
-import type { Log } from "../base/log.ts";
-import type { Loop } from "../os/loop/loop.ts";
 import type { KeptDescriptor } from "../os/process/sd-notify.ts";
-import type { ListenerStore } from "../os/tcp/listener-store.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
-import type { DataPlane } from "../proxy/data-plane.ts";
-import type { ThreadGateways } from "./gateways.ts";
-
-export interface GatewaysDeps {
-  readonly loop: Loop;
-  readonly store: ListenerStore;
-  readonly plane: DataPlane;
-  readonly log: Log;
-  readonly listensIpv6: boolean;
-  /** Directories in which credentials lie by their names. */
-  readonly credentialPlaces: readonly string[];
-  fail(error: unknown): void;
-}
+import type { GatewaysDeps, ThreadGateways } from "./gateways.ts";
 
 export class GatewaysWhenDeclared {
   readonly #deps: GatewaysDeps;

@@ -1,15 +1,18 @@
 // Listeners of the ports that this agent serves as a gateway, in one data thread.
 
+import type { Log } from "../base/log.ts";
+import type { Loop } from "../os/loop/loop.ts";
 import type { KeptDescriptor } from "../os/process/sd-notify.ts";
+import type { ListenerStore } from "../os/tcp/listener-store.ts";
 import type { TcpStream } from "../os/tcp/tcp.ts";
 import { TcpListener } from "../os/tcp/tcp-listener.ts";
 import { EdgeTls } from "../os/tls/terminate.ts";
 import type { GatewayPort } from "../policy/gateway-ports.ts";
 import type { GatewayPlace } from "../proxy/context/gateway-listener.ts";
 import type { EndTls } from "../proxy/context/proxy-context.ts";
+import type { DataPlane } from "../proxy/data-plane.ts";
 import { serveGateway } from "../proxy/gateway/gateway.ts";
 import { EdgeListeners } from "./gateway-listeners.ts";
-import type { GatewaysDeps } from "./gateways-when-declared.ts";
 
 export class ThreadGateways {
   readonly #deps: GatewaysDeps;
@@ -55,4 +58,15 @@ export class ThreadGateways {
   end(how: "close" | "giveAway"): void {
     for (const listener of this.#listeners.stop()) listener[how]();
   }
+}
+
+export interface GatewaysDeps {
+  readonly loop: Loop;
+  readonly store: ListenerStore;
+  readonly plane: DataPlane;
+  readonly log: Log;
+  readonly listensIpv6: boolean;
+  /** Directories in which credentials lie by their names. */
+  readonly credentialPlaces: readonly string[];
+  fail(error: unknown): void;
 }

@@ -2,16 +2,9 @@
 // for it.
 import type { Network } from "../base/net/net.ts";
 import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
-import type { SeriesTable } from "../observe/metrics/series.ts";
 import type { Loop } from "../os/loop/loop.ts";
-import type { NameNews } from "../policy/resolved-hosts.ts";
 import type { NameWatch } from "../proxy/dns/refresher.ts";
-
-export interface LookupsDeps {
-  readonly metrics: SeriesTable;
-  bug(error: unknown): void;
-  tell(news: NameNews): void;
-}
+import type { LookupsDeps } from "./lookups.ts";
 
 export class LookupsWhenUsed {
   readonly #load: () => Promise<NameWatch>;

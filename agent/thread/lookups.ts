@@ -2,12 +2,13 @@
 import { SeededRandom } from "../base/clock.ts";
 import type { Network } from "../base/net/net.ts";
 import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
+import type { SeriesTable } from "../observe/metrics/series.ts";
 import type { Loop } from "../os/loop/loop.ts";
 import { isLocalAddress } from "../os/netlink/route.ts";
+import type { NameNews } from "../policy/resolved-hosts.ts";
 import { lookUp } from "../proxy/dns/lookup.ts";
 import { NameWatch } from "../proxy/dns/refresher.ts";
 import { forwardersOf, randomId } from "./dns.ts";
-import type { LookupsDeps } from "./lookups-when-used.ts";
 
 export function startLookups(
   loop: Loop,
@@ -31,4 +32,10 @@ export function startLookups(
       tell,
     },
   );
+}
+
+export interface LookupsDeps {
+  readonly metrics: SeriesTable;
+  bug(error: unknown): void;
+  tell(news: NameNews): void;
 }

@@ -1,5 +1,5 @@
 // The memory that an agent's data threads share, and what each is told when it starts. agent.ts wires it.
-import { MESH_PORT } from "../api/session/mesh-wire.ts";
+import { MESH_PORT } from "../api/schema/constants.ts";
 import type { Random } from "../base/clock.ts";
 import { SharedSlots } from "../base/slots.ts";
 import type { HostNames } from "../control/host/resolver-watcher.ts";

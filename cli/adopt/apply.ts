@@ -3,13 +3,13 @@
 import { createInterface } from "node:readline/promises";
 import { readResources } from "../../agent/api/read-yaml.ts";
 import { titleOf } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import {
   isPendingPhase,
   type StepRequest,
   type StepView,
   stepTitle,
 } from "../../agent/api/session/adoption.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
 import { SharedAccounts } from "../../agent/policy/adopt/shared-accounts.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 import type { Terminal } from "../base/terminal.ts";

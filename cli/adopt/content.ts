@@ -1,8 +1,8 @@
 // Compares stored resources with those of a proposal, so that no step overwrites an operator's edit. Pure.
 
 import { readWorkload, refOf } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { StepRequest } from "../../agent/api/session/adoption.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
 import type { Service } from "./step-checks.ts";
 
 export const isWorkload = ({ kind }: ResourceDocument): boolean => kind === "Workload";

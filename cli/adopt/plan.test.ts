@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { readResources } from "../../agent/api/read-yaml.ts";
 import { canonicalJson, refOf } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { type StepRequest, stepTitle } from "../../agent/api/session/adoption.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
 import { editedSince } from "./content.ts";
 import { planSteps } from "./plan.ts";
 

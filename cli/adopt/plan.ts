@@ -9,9 +9,9 @@ import {
   refOf,
   titleOf,
 } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { StepChecks, StepRequest } from "../../agent/api/session/adoption.ts";
 import { hostLabel } from "../../agent/api/session/mesh-wire.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
 import { CommandFailure } from "../base/failure.ts";
 import { hasSameContent, isWithin, isWorkload, servicesOf, within } from "./content.ts";
 import {

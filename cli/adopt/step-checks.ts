@@ -2,6 +2,7 @@
 
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import { readAuthorizationPolicy, readWorkload } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { saysTls, saysUdp } from "../../agent/api/schema/port-protocol.ts";
 import type { AuthorizationPolicySpec } from "../../agent/api/security/security.ts";
 import {
@@ -11,7 +12,6 @@ import {
   type StepChecks,
   type StepProbe,
 } from "../../agent/api/session/adoption.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
 import { isLoopback } from "../../agent/base/net/ip-text.ts";
 
 /** Each host that probes costs the mesh two more versions. */

@@ -50,6 +50,7 @@ import {
 import type { ProposalView } from "../../agent/api/operator/proposal.ts";
 import type { Role } from "../../agent/api/operator/roles.ts";
 import { problemText } from "../../agent/api/problem-text.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { StepRequest, StepsResponse, StepView } from "../../agent/api/session/adoption.ts";
 import type {
   CredentialRequest,
@@ -61,7 +62,7 @@ import type { DecisionAnswer } from "../../agent/api/session/decisions.ts";
 import type { GraphView } from "../../agent/api/session/edges.ts";
 import type { ExplainAnswer, ExplainQuestion } from "../../agent/api/session/explain.ts";
 import type { MembersAnswer } from "../../agent/api/session/gossip.ts";
-import type { ApiError, ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ApiError } from "../../agent/api/session/session.ts";
 import type {
   HostTraffic,
   HostTrafficRequest,

@@ -1,7 +1,7 @@
 // `-f`: files, directories (their .yaml, .yml and .json files, not their folders') and `-` for standard input.
 import { readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 import type { Terminal } from "../base/terminal.ts";

@@ -1,6 +1,6 @@
 // Certificates as people have them: PEM files, or Secrets and ConfigMaps as `kubectl get -o yaml` prints them.
 import { readFileSync } from "node:fs";
-import { isMapping } from "../../agent/api/schema/metadata.ts";
+import { isMapping } from "../../agent/api/schema/document.ts";
 import type { CredentialRequest } from "../../agent/api/session/credentials.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 import type { Terminal } from "../base/terminal.ts";

@@ -1,6 +1,6 @@
 // service-defaults, proxy-defaults and mesh: protocols, permissive mTLS, Envoy extensions, rate limits and mesh-wide settings.
 // https://developer.hashicorp.com/consul/docs/reference/config-entry/service-defaults
-import { MESH_CONFIG_NAME, ROOT_NAMESPACE } from "../../agent/api/resource.ts";
+import { MESH_CONFIG_NAME, ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
 import type { Fields } from "./consul/fields.ts";
 import { type Advice, NO_ACTION } from "./consul/losses.ts";
 import { type Draft, filled } from "./draft.ts";

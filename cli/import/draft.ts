@@ -1,6 +1,6 @@
 // The result of an import while it grows: resources, losses, and the names that Consul's services get here.
 import { checkResource } from "../../agent/api/parse-resource.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { CommandFailure } from "../base/failure.ts";
 import { Entries } from "./consul/entries.ts";
 import type { ConsulInput } from "./consul/input.ts";

@@ -1,7 +1,7 @@
 // Reads config entries, intentions, the default verdict and the sidecars of a running Consul.
 // A partial list could lack a deny, so every failed or filtered answer stops the import.
 // https://developer.hashicorp.com/consul/api-docs/config
-import { isMapping } from "../../agent/api/schema/metadata.ts";
+import { isMapping } from "../../agent/api/schema/document.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 import { type ConsulAnswer, ConsulHttp } from "./consul/consul-http.ts";
 import { KINDS } from "./consul/entries.ts";

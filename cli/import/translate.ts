@@ -1,5 +1,5 @@
 // From Consul's config entries and intentions to our resources, and the list of what was lost. Decision 78.
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { usage } from "../base/failure.ts";
 import { writeApiGateways } from "./api-gateways.ts";
 import { Chains } from "./chains.ts";

@@ -3,8 +3,9 @@
 
 import { resolve } from "node:path";
 import { parseArgs } from "node:util";
+import { METRICS_PORT } from "../../agent/api/schema/constants.ts";
 import { SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
-import { ADMIN_SOCKET, LOG_DIR, METRICS_PORT } from "../../agent/api/session/admin.ts";
+import { ADMIN_SOCKET, LOG_DIR } from "../../agent/api/session/admin.ts";
 import { ipFamily } from "../../agent/base/net/ip-text.ts";
 import { usage } from "../base/failure.ts";
 import { wordsOfConfigFile } from "./config-file.ts";

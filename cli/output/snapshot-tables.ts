@@ -7,18 +7,18 @@ import type {
 } from "../../agent/policy/authorization-rules.ts";
 import type { GatewayHttp, GatewayTcp } from "../../agent/policy/gateway-ports.ts";
 import type {
+  ConcurrencyLimit,
+  LocalWorkload,
+  RateLimit,
+} from "../../agent/policy/local-workload.ts";
+import type {
   ClaimMatch,
   Destination,
   HttpMatch,
   HttpRoute,
   StringMatch,
 } from "../../agent/policy/routing.ts";
-import type {
-  ConcurrencyLimit,
-  LocalWorkload,
-  RateLimit,
-  Snapshot,
-} from "../../agent/policy/snapshot.ts";
+import type { Snapshot } from "../../agent/policy/snapshot.ts";
 import { shortDuration, type Table } from "./output.ts";
 
 export function servicesTable({ services }: Snapshot): Table {

@@ -3,7 +3,7 @@
 
 import { writerOf } from "../../agent/api/operator/roles.ts";
 import { refOf, titleOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import type { EditCheck } from "../model/edits.ts";
 import { NamespaceView, sharedBy } from "./namespace-view.ts";

@@ -8,7 +8,7 @@ import {
   readTaskWorkload,
   readWorkload,
 } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { readServerHost } from "../../agent/policy/compile/gateways/gateway-servers.ts";
 import { selectsNamespace } from "../../agent/policy/compile/inputs/namespace-selector.ts";
 import { keyUrlsOf } from "../../agent/policy/compile/workloads/request-authentication.ts";

@@ -2,7 +2,7 @@
 
 import { type Binding, isSubject } from "../../agent/api/operator/oidc.ts";
 import { leastRoles, type Role } from "../../agent/api/operator/roles.ts";
-import { isMapping, type Mapping } from "../../agent/api/schema/metadata.ts";
+import { isMapping, type Mapping } from "../../agent/api/schema/document.ts";
 import { hashOfSecret } from "../ca/secrets.ts";
 
 /** Each session stores its subjects. Later groups are ignored, which can only take roles away. */

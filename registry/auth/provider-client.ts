@@ -3,7 +3,7 @@
 // withdrawn key does not. Functions reject when the provider fails or refuses; reasonOf() words that.
 import * as oidc from "openid-client";
 import type { ProviderRequest } from "../../agent/api/operator/oidc.ts";
-import { isMapping } from "../../agent/api/schema/metadata.ts";
+import { isMapping } from "../../agent/api/schema/document.ts";
 import { claimAt, type Person, personOf } from "./person.ts";
 import { isSafeUrl, providerFetch } from "./provider-fetch.ts";
 

@@ -1,12 +1,12 @@
 // The routes that a writer may write. A route runs in the caller's agent or in a gateway, with the identity of that caller or gateway.
 // So a route that other namespaces use must start and end at the writer's own services.
 import type { SpecOfKind } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import {
   type BackendRefSpec,
   GATEWAY_API_GROUP,
   type ParentRefSpec,
 } from "../../agent/api/schema/route-refs.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
 import { nameAt } from "../../agent/policy/compile/routes/routes.ts";
 import { wildcardHolds } from "../../agent/policy/match/hosts.ts";
 import type { NamespaceView, ServerHost } from "./namespace-view.ts";

@@ -4,8 +4,8 @@
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import { NETWORK } from "../../agent/api/networks.ts";
 import { canonicalJson, readWorkload } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { saysUdp } from "../../agent/api/schema/port-protocol.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
 import { PLACES_ANNOTATION, TASK_LABEL } from "../../agent/base/task-mark.ts";
 import type { Excess } from "./route-rules.ts";
 

@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import * as z from "zod";
 import { workloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import { SPEC_SCHEMAS } from "../../agent/api/parse-resource.ts";
-import { isMapping } from "../../agent/api/schema/metadata.ts";
+import { isMapping } from "../../agent/api/schema/document.ts";
 import { WRITABLE_KINDS } from "./writer-rules.ts";
 
 /** Can the new field reach a host, a secret, a URL or another namespace? Then refuse it in writer-rules.ts. Add its name here in any case. */

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { readResources } from "../../agent/api/read-yaml.ts";
 import { KIND_NAMES, type Kind, refOf, titleOf, typeOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { compile } from "../../agent/policy/compile/compile.ts";
 import { PortBook, SlotBook } from "../../agent/policy/compile/inputs/allocators.ts";
 import { EmbeddedCatalog } from "../catalog/embedded.ts";

@@ -3,7 +3,7 @@
 import type { TrafficPolicySpec } from "../../agent/api/networking/destination-rule.ts";
 import { isAdmin, isRole, type Role, writerOf, writtenBy } from "../../agent/api/operator/roles.ts";
 import { isKind, type Kind, kindOf, type SpecOfKind, titleOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { keyUrlsOf } from "../../agent/policy/compile/workloads/request-authentication.ts";
 import type { Edit, EditCheck } from "../model/edits.ts";

@@ -2,11 +2,8 @@
 // sources (registry/sources) only add services that no resource declares.
 
 import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
-import type {
-  CatalogEndpoint,
-  CatalogService,
-  ResourceDocument,
-} from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import type { CatalogEndpoint, CatalogService } from "../../agent/api/session/session.ts";
 import type { Problem, Result } from "../../agent/base/result.ts";
 import type { Reservation } from "./virtual-addresses.ts";
 

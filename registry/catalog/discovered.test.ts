@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { dnsNames } from "../../agent/policy/match/hosts.ts";
 import type { CatalogHost } from "./catalog.ts";
 import { EmbeddedCatalog } from "./embedded.ts";

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { CatalogHost } from "./catalog.ts";
 import { EmbeddedCatalog } from "./embedded.ts";
 

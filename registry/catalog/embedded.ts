@@ -4,11 +4,11 @@
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import { NETWORK, networksOfHosts } from "../../agent/api/networks.ts";
 import { readServiceEntry, readWorkload, titleOf } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { isSameProtocol, saysUdp } from "../../agent/api/schema/port-protocol.ts";
 import {
   type CatalogEndpoint,
   type CatalogService,
-  type ResourceDocument,
   UNIT_BYTES_MAX,
 } from "../../agent/api/session/session.ts";
 import { readPlace } from "../../agent/base/net/listen-address.ts";

@@ -2,7 +2,8 @@
 // Each step reuses what it made for an unchanged document or host, and finds that by the object's identity.
 
 import { refOf } from "../../agent/api/resource.ts";
-import type { MeshSettings, ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import type { MeshSettings } from "../../agent/api/session/session.ts";
 import type { Clock } from "../../agent/base/clock.ts";
 import { ok, type Problem, type Result } from "../../agent/base/result.ts";
 import { isSameJson } from "../../agent/base/same-json.ts";

@@ -1,7 +1,8 @@
 // The last question before a change is stored: does every agent's compiler take it? Asked with the compiler the agents run, on
 // what each host would be sent if it knew all of it.
 import { readWorkload } from "../../agent/api/resource.ts";
-import type { MeshSettings, ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import type { MeshSettings } from "../../agent/api/session/session.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { type CompileInput, compile } from "../../agent/policy/compile/compile.ts";
 import {

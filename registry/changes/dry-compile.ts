@@ -1,7 +1,7 @@
 // Decides what a change breaks, and compiles as little as possible for that: a slice of the mesh where one exists (trial-slice.ts).
 // The number of shared counters is a property of the whole mesh. A whole trial measures it, and each slice adds its growth to that figure.
 import { titleOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import {
   type Candidate,

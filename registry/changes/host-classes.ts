@@ -1,7 +1,8 @@
 // Which hosts see the mesh's services and routes alike. One of them can stand for the others when all services must be compiled.
 // A host's outlook depends only on its gateways, and on those of its namespaces that have rules of their own.
-import { ROOT_NAMESPACE, titleOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import { titleOf } from "../../agent/api/resource.ts";
+import { ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import type { Publication } from "../model/units.ts";
 import { hostsIn } from "./rule-words.ts";

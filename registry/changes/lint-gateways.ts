@@ -10,8 +10,8 @@ import {
 } from "../../agent/api/networking/gateway.ts";
 import type { VirtualServiceSpec } from "../../agent/api/networking/virtual-service.ts";
 import { kindOf, readKubernetesGateway, titleOf } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { suggest } from "../../agent/api/schema/suggest.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { readServerHost } from "../../agent/policy/compile/gateways/gateway-servers.ts";
 import { serves, withServers } from "../../agent/policy/compile/routes/listeners.ts";

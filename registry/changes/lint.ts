@@ -3,17 +3,12 @@
 
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import type { ServiceEntrySpec } from "../../agent/api/networking/service-entry.ts";
-import {
-  kindOf,
-  ROOT_NAMESPACE,
-  readKubernetesGateway,
-  readWorkload,
-  titleOf,
-} from "../../agent/api/resource.ts";
+import { kindOf, readKubernetesGateway, readWorkload, titleOf } from "../../agent/api/resource.ts";
+import { ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { suggest } from "../../agent/api/schema/suggest.ts";
 import type { TargetRef } from "../../agent/api/schema/target-refs.ts";
 import type { AuthorizationPolicySpec } from "../../agent/api/security/security.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import type { Labels } from "../../agent/policy/match/labels.ts";
 import { labelsHold } from "../../agent/policy/match/labels.ts";

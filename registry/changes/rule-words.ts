@@ -1,5 +1,5 @@
 // The names by which a rule can refer to services and to other rules. The trial's slice follows them (trial-slice.ts).
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 
 /** The hosts that an Istio rule is for, as it writes them. */
 export function hostsIn({ spec }: ResourceDocument): readonly string[] {

@@ -2,19 +2,15 @@
 // Rules find services and each other by name. The slice follows every word of a rule that could be such a name, and so errs towards too much.
 // A change that can affect all services has no slice.
 
-import {
-  canonicalJson,
-  kindOf,
-  ROOT_NAMESPACE,
-  readWorkload,
-  titleOf,
-} from "../../agent/api/resource.ts";
-import type { CatalogService, ResourceDocument } from "../../agent/api/session/session.ts";
-import { isSameJson } from "../../agent/base/same-json.ts";
+import { canonicalJson, kindOf, readWorkload, titleOf } from "../../agent/api/resource.ts";
 import {
   OUTBOUND_PORT_FIRST,
   OUTBOUND_PORT_LAST,
-} from "../../agent/policy/compile/inputs/allocators.ts";
+  ROOT_NAMESPACE,
+} from "../../agent/api/schema/constants.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import type { CatalogService } from "../../agent/api/session/session.ts";
+import { isSameJson } from "../../agent/base/same-json.ts";
 import { type Labels, labelsHold } from "../../agent/policy/match/labels.ts";
 import type { Publication, ScopedUnit } from "../model/units.ts";
 import {

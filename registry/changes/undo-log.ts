@@ -2,7 +2,7 @@
 // change's transaction, beside its audit record.
 import { deflateRawSync, inflateRawSync } from "node:zlib";
 import { canonicalJson, refOf, titleOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import type { Edit } from "../model/edits.ts";
 import { secretsOf } from "../model/redact.ts";

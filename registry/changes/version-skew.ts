@@ -1,6 +1,6 @@
 // Which connected agents cannot enforce what is to be applied. The operator decides: upgrade them, or store it all the same.
 import { titleOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/enforced-fields.ts";
 import type { Hub } from "../push/hub.ts";

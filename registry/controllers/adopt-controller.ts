@@ -2,7 +2,8 @@
 // deadline is stored.
 
 import { sourceOf } from "../../agent/api/operator/discovered.ts";
-import { DEFAULT_NAMESPACE, refOf, titleOf, typeOf } from "../../agent/api/resource.ts";
+import { refOf, titleOf, typeOf } from "../../agent/api/resource.ts";
+import { DEFAULT_NAMESPACE } from "../../agent/api/schema/constants.ts";
 import {
   isPendingPhase,
   type StepReport,

@@ -8,7 +8,7 @@ import type {
   VersionFigures,
 } from "../../agent/api/ironmesh/rollout-status.ts";
 import { readRollout } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import {

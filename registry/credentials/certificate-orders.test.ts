@@ -15,7 +15,8 @@ import { SqliteStore } from "../store/sqlite.ts";
 import type { AccessChange } from "../store/store.ts";
 import { AcmeFailure, type orderCertificate } from "./acme-order.ts";
 import { CertificateOrders } from "./certificate-orders.ts";
-import { type Kept, type Order, SecretBook } from "./kept-secrets.ts";
+import { type Kept, SecretBook } from "./kept-secrets.ts";
+import type { Order } from "./renewal.ts";
 
 const DAY = 86_400_000;
 const SERVER = { directory: "https://acme.test/dir" };

@@ -19,8 +19,8 @@ import {
   makeAccountKey,
   type orderCertificate,
 } from "./acme-order.ts";
-import { type Account, accountOf, type Kept, type Order, type SecretBook } from "./kept-secrets.ts";
-import { hostsDue, renewalMs } from "./renewal.ts";
+import { type Account, accountOf, type Kept, type SecretBook } from "./kept-secrets.ts";
+import { hostsDue, type Order, renewalMs } from "./renewal.ts";
 
 /** How often it is looked whether one is due. */
 export const LOOK_MS = 30_000;

@@ -7,7 +7,7 @@ import type { Vault } from "../ca/vault.ts";
 import { credentialsByHost, orderOf, secretOf } from "../model/gateway-secrets.ts";
 import type { MeshState, SealedSecret } from "../store/store.ts";
 import type { AcmeServer } from "./acme-order.ts";
-import { hostsDue } from "./renewal.ts";
+import { hostsDue, type Order } from "./renewal.ts";
 
 /** A certificate. */
 export interface Kept extends Pick<CredentialView, "certificate"> {
@@ -15,23 +15,6 @@ export interface Kept extends Pick<CredentialView, "certificate"> {
   readonly authorities?: string;
   readonly atMs: number;
   readonly who: string;
-}
-
-/** That the server gets the certificate itself, and renews it. */
-export interface Order {
-  /** Absent: those of the Gateways that name the credential. */
-  readonly hosts?: readonly string[] | undefined;
-  readonly server: AcmeServer;
-  readonly email?: string | undefined;
-  /** Of clients, for MUTUAL: they stay when the certificate is renewed. */
-  readonly authorities?: string | undefined;
-  readonly atMs: number;
-  readonly who: string;
-  /** Nothing came of it yet: what is there was given by somebody else. */
-  readonly isFirst?: true;
-  /** A server is at it until then. */
-  readonly claimedUntilMs?: number;
-  readonly failed?: { readonly tries: number; readonly nextMs: number; readonly reason: string };
 }
 
 export interface Account {

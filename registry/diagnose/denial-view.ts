@@ -6,7 +6,7 @@ import type { DecisionRecord } from "../../agent/api/session/decisions.ts";
 import type { RefusalPage, RefusalRow, RefusedCall } from "../../agent/api/session/recordings.ts";
 import { refusalText } from "../../agent/policy/explain/denial-messages.ts";
 import { byPolicies } from "../../agent/policy/explain/explain-decision.ts";
-import type { LocalWorkload } from "../../agent/policy/snapshot.ts";
+import type { LocalWorkload } from "../../agent/policy/local-workload.ts";
 import { kindOf, type Refusal, summed } from "./denials.ts";
 import { inert } from "./recall.ts";
 

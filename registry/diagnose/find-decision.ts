@@ -4,7 +4,7 @@ import { type DecisionAnswer, hostTag, tagOf } from "../../agent/api/session/dec
 import type { MeshSettings } from "../../agent/api/session/session.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { explainDecision } from "../../agent/policy/explain/explain-decision.ts";
-import type { LocalWorkload } from "../../agent/policy/snapshot.ts";
+import type { LocalWorkload } from "../../agent/policy/local-workload.ts";
 import type { Publication } from "../model/units.ts";
 import type { OtherServers } from "../peers/other-servers.ts";
 import { decisionAnswer } from "../push/decision-message.ts";

@@ -12,7 +12,7 @@ import {
 import { join } from "node:path";
 import { type Observation, parseObservation } from "../../agent/api/operator/observation.ts";
 import type { ProposalView } from "../../agent/api/operator/proposal.ts";
-import { DEFAULT_NAMESPACE } from "../../agent/api/resource.ts";
+import { DEFAULT_NAMESPACE } from "../../agent/api/schema/constants.ts";
 import { propose } from "../../agent/policy/adopt/proposal.ts";
 import { SharedAccounts } from "../../agent/policy/adopt/shared-accounts.ts";
 import { writeProposal } from "../../agent/policy/adopt/write.ts";

@@ -1,7 +1,8 @@
 // What Prometheus asks a config server: its metrics, and the list of agents. Both need an operator token with the role `read`.
 import { X509Certificate } from "node:crypto";
 import { Hono } from "hono";
-import { ISTIO_METRICS_PATH, METRICS_PORT } from "../../agent/api/session/admin.ts";
+import { METRICS_PORT } from "../../agent/api/schema/constants.ts";
+import { ISTIO_METRICS_PATH } from "../../agent/api/session/admin.ts";
 import { processFamilies } from "../../agent/observe/metrics/process-metrics.ts";
 import {
   type Family,

@@ -2,7 +2,9 @@
 // A pending step is stored in its host's record, and its resources are laid over the stored ones. They are stored only when the step is kept, so
 // an undo deletes no resource and overwrites no operator's edit.
 
-import { ROOT_NAMESPACE, readWorkload, refOf, titleOf } from "../../agent/api/resource.ts";
+import { readWorkload, refOf, titleOf } from "../../agent/api/resource.ts";
+import { ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import {
   isPendingPhase,
   NOTES_MAX,
@@ -14,7 +16,6 @@ import {
   stepTitle,
   undoAfterMs,
 } from "../../agent/api/session/adoption.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
 import {
   type HostRecord,
   keyOf,

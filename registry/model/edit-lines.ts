@@ -1,8 +1,8 @@
 // The audit's lines for changed resources: which fields changed, from what to what. They hide values that often hold secrets.
 import type { FieldChange } from "../../agent/api/operator/audit.ts";
 import { canonicalJson, titleOf } from "../../agent/api/resource.ts";
-import { isMapping, type Mapping } from "../../agent/api/schema/metadata.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import { isMapping, type Mapping } from "../../agent/api/schema/document.ts";
 import { auditLine } from "../store/audit-line.ts";
 import type { Edit } from "./edits.ts";
 import { HIDDEN, isRegex, isSecret, withoutUrlSecrets } from "./redact.ts";

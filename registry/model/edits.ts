@@ -1,5 +1,5 @@
 // One resource before and after a change. The operator's role is checked on these.
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { keyOf, keyText, type MeshState, type ResourceKey } from "../store/store.ts";
 

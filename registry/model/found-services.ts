@@ -1,6 +1,7 @@
 // Services that only a source knows. A Workload that declares such a name takes all of its calls, so `meshctl adopt` avoids these names.
 import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
-import { DEFAULT_NAMESPACE, readWorkload } from "../../agent/api/resource.ts";
+import { readWorkload } from "../../agent/api/resource.ts";
+import { DEFAULT_NAMESPACE } from "../../agent/api/schema/constants.ts";
 import type { MeshState } from "../store/store.ts";
 
 export function foundServices({ resources, discovered }: MeshState): readonly DiscoveredService[] {

@@ -3,8 +3,8 @@
 import type { DestinationRuleSpec } from "../../agent/api/networking/destination-rule.ts";
 import type { GatewayServerSpec } from "../../agent/api/networking/gateway.ts";
 import { readWorkload } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { spiffeIdOf } from "../../agent/api/schema/spiffe.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
 import { authoritiesBeside } from "../../agent/base/net/tls-settings.ts";
 import { isExportedTo } from "../../agent/policy/match/exported.ts";
 import type { Labels } from "../../agent/policy/match/labels.ts";

@@ -2,7 +2,8 @@
 import type { GatewayServerSpec } from "../../agent/api/networking/gateway.ts";
 import { kindOf } from "../../agent/api/resource.ts";
 import { ReferenceGrants } from "../../agent/policy/compile/inputs/reference-grants.ts";
-import { ProblemList, sortSources } from "../../agent/policy/compile/inputs/sources.ts";
+import { ProblemList } from "../../agent/policy/compile/inputs/rule.ts";
+import { sortSources } from "../../agent/policy/compile/inputs/sources.ts";
 import { serverOf } from "../../agent/policy/compile/routes/listener-tls.ts";
 import {
   listenersOf,

@@ -2,7 +2,7 @@
 
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import { KINDS, kindOf, readWorkload, readWorkloadGroup } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { topologyLabels } from "../../agent/policy/match/locality.ts";
 import type { HostRecord, MeshState } from "../store/store.ts";
 

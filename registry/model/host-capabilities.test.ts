@@ -1,6 +1,7 @@
 import { beforeEach, expect, test } from "bun:test";
 import { SUPPORTED_KINDS } from "../../agent/api/resource.ts";
-import type { ResourceDocument, UnitBody } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import type { UnitBody } from "../../agent/api/session/session.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import {
   ANNOUNCED,

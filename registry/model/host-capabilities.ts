@@ -1,12 +1,8 @@
 // What each host can enforce, as its agent last said, and what it is therefore sent: the document itself, or its closed form in fields
 // that it knows (docs/decisions/0040-closed-forms.md). A form is made once for all hosts that know the same.
 import { canonicalJson, titleOf } from "../../agent/api/resource.ts";
-import type {
-  ClosedPart,
-  ResourceDocument,
-  Unit,
-  UnitBody,
-} from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import type { ClosedPart, Unit, UnitBody } from "../../agent/api/session/session.ts";
 import { sha256Hex } from "../../agent/pki/sha256.ts";
 import { closedForm } from "../../agent/policy/fail-closed/closed-form.ts";
 import { Vocabulary } from "../../agent/policy/fail-closed/document-reader.ts";

@@ -1,12 +1,9 @@
 // What the server itself knows of one version of the mesh, looked up by name: whose word on traffic counts, and what a name on
 // a graph stands for. Made from resources and grants only; nothing here comes from what a host says.
 import { readWorkload } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { hostIdentity, spiffeIdOf } from "../../agent/api/schema/spiffe.ts";
-import type {
-  CatalogEndpoint,
-  CatalogService,
-  ResourceDocument,
-} from "../../agent/api/session/session.ts";
+import type { CatalogEndpoint, CatalogService } from "../../agent/api/session/session.ts";
 import type { CatalogView } from "../catalog/catalog.ts";
 import type { MeshState } from "../store/store.ts";
 

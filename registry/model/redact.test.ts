@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import * as z from "zod";
 import { SPEC_SCHEMAS } from "../../agent/api/parse-resource.ts";
-import { isMapping } from "../../agent/api/schema/metadata.ts";
+import { isMapping } from "../../agent/api/schema/document.ts";
 import { editLines } from "./edit-lines.ts";
 import { isSecret, withoutSecrets, withoutUrlSecrets } from "./redact.ts";
 

@@ -1,6 +1,6 @@
 // The values of resources that often hold secrets. The audit and the dashboard hide them by these rules.
 
-import { isMapping } from "../../agent/api/schema/metadata.ts";
+import { isMapping } from "../../agent/api/schema/document.ts";
 import { DRY_RUN } from "../../agent/api/schema/policy-values.ts";
 import type { ExplainStep } from "../../agent/api/session/explain.ts";
 import { HIDDEN_VALUE } from "../../agent/api/telemetry/provider-headers.ts";

@@ -4,7 +4,6 @@ import type { Reach, ResourceName } from "../../agent/api/operator/page-views.ts
 import {
   isKind,
   kindOf,
-  ROOT_NAMESPACE,
   readBackendTlsPolicy,
   readDestinationRule,
   readGateway,
@@ -15,14 +14,12 @@ import {
   readVirtualService,
   titleOf,
 } from "../../agent/api/resource.ts";
+import { ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { ParentRefSpec } from "../../agent/api/schema/route-refs.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
 import { labelsText } from "../../agent/api/summary.ts";
-import {
-  ProblemList,
-  type Sources,
-  sortSources,
-} from "../../agent/policy/compile/inputs/sources.ts";
+import { ProblemList } from "../../agent/policy/compile/inputs/rule.ts";
+import { type Sources, sortSources } from "../../agent/policy/compile/inputs/sources.ts";
 import { serves } from "../../agent/policy/compile/routes/listeners.ts";
 import { reachOf } from "../../agent/policy/compile/workloads/policy-targets.ts";
 import { governedOf } from "../../agent/policy/compile/workloads/workloads.ts";

@@ -3,8 +3,8 @@
 import type { RolloutSpec } from "../../agent/api/ironmesh/rollout.ts";
 import type { RolloutAction, RolloutStatus } from "../../agent/api/ironmesh/rollout-status.ts";
 import { canonicalJson, readRollout, refOf } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { parseDuration } from "../../agent/api/schema/duration.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import {
   FAILED,

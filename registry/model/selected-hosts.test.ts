@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { checkResource } from "../../agent/api/parse-resource.ts";
 import { readWorkload } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { closedForm } from "../../agent/policy/fail-closed/closed-form.ts";
 import { Vocabulary } from "../../agent/policy/fail-closed/document-reader.ts";
 import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/enforced-fields.ts";

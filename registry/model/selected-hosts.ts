@@ -1,6 +1,6 @@
 // Resolves `hostSelector` of Workloads into `hosts`. Agents of every version therefore receive the Workload that they always knew. Pure.
 import { canonicalJson, readWorkload, titleOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { addTo } from "../../agent/base/add-to.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { labelsHold } from "../../agent/policy/match/labels.ts";

@@ -14,13 +14,10 @@ import {
   titleOf,
   typeOf,
 } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../../agent/api/schema/constants.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { PLACES_ANNOTATION, TASK_LABEL, taskName } from "../../agent/base/task-mark.ts";
-import {
-  OUTBOUND_PORT_FIRST,
-  OUTBOUND_PORT_LAST,
-} from "../../agent/policy/compile/inputs/allocators.ts";
 import { labelsHold } from "../../agent/policy/match/labels.ts";
 import { fairShares } from "../catalog/fair-shares.ts";
 import { selectsTask } from "../catalog/task-selection.ts";

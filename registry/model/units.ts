@@ -2,13 +2,13 @@
 // hosts it concerns. Units are kept from one version to the next, so only changed ones are serialized and hashed.
 import { createHash } from "node:crypto";
 import { canonicalJson, readWorkload } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { AuthorizationPolicySpec } from "../../agent/api/security/security.ts";
 import type {
   CatalogEndpoint,
   CatalogService,
   ClosedPart,
   MeshSettings,
-  ResourceDocument,
   Unit,
   UnitBody,
 } from "../../agent/api/session/session.ts";

@@ -1,6 +1,7 @@
 import { beforeEach, expect, test } from "bun:test";
 import { NETWORK } from "../../agent/api/networks.ts";
-import { GOSSIP_PORT, SERVER_GOSSIP_PORT, SPEAKS_GOSSIP } from "../../agent/api/session/gossip.ts";
+import { GOSSIP_PORT } from "../../agent/api/schema/constants.ts";
+import { SERVER_GOSSIP_PORT, SPEAKS_GOSSIP } from "../../agent/api/session/gossip.ts";
 import type { ServerMessage } from "../../agent/api/session/session.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";

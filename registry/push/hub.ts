@@ -2,10 +2,11 @@
 // and all changes within the pause share the next push. Agents that read no deltas are costly, so they have their own pace.
 
 import type { RolloutReport } from "../../agent/api/ironmesh/rollout-status.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { EdgeReport } from "../../agent/api/session/edges.ts";
 import type { Recall } from "../../agent/api/session/recordings.ts";
 import type { ServerList } from "../../agent/api/session/server-list.ts";
-import { copyReason, type ResourceDocument } from "../../agent/api/session/session.ts";
+import { copyReason } from "../../agent/api/session/session.ts";
 import {
   NOT_CONNECTED,
   type UpgradeOrder,

@@ -6,9 +6,9 @@ import type { AuditFilter, AuditRecord } from "../../agent/api/operator/audit.ts
 import type { DiscoveredService, DiscoveredTask } from "../../agent/api/operator/discovered.ts";
 import type { TokenGroup } from "../../agent/api/operator/operator-api.ts";
 import { groupOf } from "../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { StepChecks, StepContent, StepPhase } from "../../agent/api/session/adoption.ts";
 import { matchesPattern } from "../../agent/api/session/join-token.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 
 /** `epoch` rises when the whole was replaced, `version` with every change that agents can see. */

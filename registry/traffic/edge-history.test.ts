@@ -1,5 +1,6 @@
 // The history and its graph on virtual time: whose word counts, what is kept, and what it comes to.
 import { beforeEach, describe, expect, test } from "bun:test";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
 import {
   EDGES_FORMAT,
@@ -7,7 +8,7 @@ import {
   type GraphView,
   UNKNOWN,
 } from "../../agent/api/session/edges.ts";
-import type { CatalogEndpoint, ResourceDocument } from "../../agent/api/session/session.ts";
+import type { CatalogEndpoint } from "../../agent/api/session/session.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { sample } from "../../test/support/server/reporting-mesh.ts";

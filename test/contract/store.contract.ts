@@ -2,7 +2,7 @@
 
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { createHash } from "node:crypto";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { err, ok } from "../../agent/base/result.ts";
 import { auditLine } from "../../registry/store/audit-line.ts";
 import {

@@ -1,8 +1,8 @@
 // Whatever a policy may say changes an answer of the tables: without it, some row is no longer true.
 import { expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { conditionWord, DRY_RUN } from "../../agent/api/schema/policy-values.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
 import {
   DRY_RUN_WORD,
   ENFORCED_BY_ALL,

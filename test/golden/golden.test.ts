@@ -5,7 +5,7 @@ import { describe, expect, test } from "bun:test";
 import { readdirSync } from "node:fs";
 import { readResources } from "../../agent/api/read-yaml.ts";
 import { readWorkload } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { compile } from "../../agent/policy/compile/compile.ts";
 import { PortBook, SlotBook } from "../../agent/policy/compile/inputs/allocators.ts";
 import { EmbeddedCatalog } from "../../registry/catalog/embedded.ts";

@@ -2,11 +2,8 @@
 // or broken server might send.
 import fc from "fast-check";
 import { SUPPORTED_KINDS } from "../../agent/api/resource.ts";
-import type {
-  CatalogEndpoint,
-  CatalogService,
-  ResourceDocument,
-} from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import type { CatalogEndpoint, CatalogService } from "../../agent/api/session/session.ts";
 import type { CompileInput } from "../../agent/policy/compile/compile.ts";
 import { PortBook, SlotBook } from "../../agent/policy/compile/inputs/allocators.ts";
 

@@ -1,7 +1,7 @@
 // The compiler is total, and what it makes is sound: whatever the sources, no index dangles and every question has an answer.
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { authorizeConnection, authorizeRequest } from "../../agent/policy/authz/authorize.ts";
 import { compile } from "../../agent/policy/compile/compile.ts";
 import { PortBook, SlotBook } from "../../agent/policy/compile/inputs/allocators.ts";

@@ -1,6 +1,7 @@
 // The redirect of datagrams against real kernels' rules: who comes out where, what it never touches, and that nothing stays behind.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { hostRunner } from "../../agent/os/process/exec.ts";
+import { DNS_MARK, RESERVED_CALLER, UDP_MARK } from "../../agent/os/sys/marks.ts";
 import {
   applyRedirect,
   redirectStatus,
@@ -9,7 +10,6 @@ import {
 import { removeGuarded } from "../../agent/redirect/guard/apply.ts";
 import { applyGuard } from "../../agent/redirect/guard/guard.ts";
 import type { AddressPort } from "../../agent/redirect/plan/input.ts";
-import { DNS_MARK, RESERVED_CALLER, UDP_MARK } from "../../agent/redirect/plan/rules.ts";
 import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   BACKENDS,

@@ -1,7 +1,7 @@
 // Hosts with routing and marks of their own: several uplinks, VPNs. Their rules may come after the redirect's, at any time.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { DNS_TABLE, RESERVED_CALLER, ROUTE_PROTOCOL } from "../../agent/os/sys/marks.ts";
 import { applyRedirect, redirectStatus } from "../../agent/redirect/backends/apply.ts";
-import { DNS_TABLE, RESERVED_CALLER, ROUTE_PROTOCOL } from "../../agent/redirect/plan/rules.ts";
 import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   APP_PORT,

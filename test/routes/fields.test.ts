@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
 import { virtualServiceSpec } from "../../agent/api/networking/virtual-service.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { fieldsOf, without } from "../support/base/schema-fields.ts";
 import { type PlacedRow, readRows } from "../support/base/table-sections.ts";
 import { wrongIn } from "../support/policy/route-expectation.ts";

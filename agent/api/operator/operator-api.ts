@@ -1,7 +1,8 @@
 // What the operator's CLI and the config server say to each other: JSON over HTTPS, `Authorization: Bearer OPERATOR_TOKEN`.
 // Anything but 2xx carries an ApiError (agent/api/session/session.ts).
 import type { Problem } from "../../base/result.ts";
-import type { ClosedPart, ResourceDocument } from "../session/session.ts";
+import type { ResourceDocument } from "../schema/document.ts";
+import type { ClosedPart } from "../session/session.ts";
 import type { AuditRecord } from "./audit.ts";
 import type { Role } from "./roles.ts";
 

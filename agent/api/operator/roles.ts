@@ -1,5 +1,5 @@
 // Roles of operators. Every role reads the whole mesh. docs/operators.md says what each role may change.
-import { ROOT_NAMESPACE } from "../resource.ts";
+import { ROOT_NAMESPACE } from "../schema/constants.ts";
 import { SYSTEM_NAMESPACE } from "../schema/spiffe.ts";
 
 export type Role = "read" | `write:${string}` | `tap:${string}` | "admin";

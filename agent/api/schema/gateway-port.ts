@@ -1,8 +1,6 @@
 // Ports on which agents take clients from outside: all but those that each agent has for itself. It could listen there a second time, and the gateway
 // would get a part of the mesh's own connections.
-import { METRICS_PORT } from "../session/admin.ts";
-import { GOSSIP_PORT } from "../session/gossip.ts";
-import { MESH_PORT } from "../session/mesh-wire.ts";
+import { GOSSIP_PORT, MESH_PORT, METRICS_PORT } from "./constants.ts";
 import { across, port } from "./schema-parts.ts";
 
 /** agent/control/state/options.ts names the others. */

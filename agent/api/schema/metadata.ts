@@ -1,7 +1,9 @@
 // A resource's metadata: names that fit DNS and the mesh wire, labels that fit selectors, nothing unknown.
 import type { Problem } from "../../base/result.ts";
-import { DEFAULT_NAMESPACE, type Kind, MESH_CONFIG_NAME, ROOT_NAMESPACE } from "../resource.ts";
-import type { ResourceDocument } from "../session/session.ts";
+import type { Kind } from "../resource.ts";
+import { DEFAULT_NAMESPACE, MESH_CONFIG_NAME, ROOT_NAMESPACE } from "./constants.ts";
+import type { ResourceDocument } from "./document.ts";
+import { isMapping, type Mapping } from "./document.ts";
 import { DRY_RUN, isDryRunText } from "./policy-values.ts";
 import { suggest } from "./suggest.ts";
 import { TRACE_URL, traceUrlProblem } from "./trace-url.ts";
@@ -11,10 +13,6 @@ export interface Finding {
   readonly reason: string;
   readonly severity: Problem["severity"];
 }
-
-export type Mapping = { readonly [name: string]: unknown };
-export const isMapping = (value: unknown): value is Mapping =>
-  typeof value === "object" && value !== null && !Array.isArray(value);
 
 export const missing = (value: unknown): string =>
   value === undefined ? "is missing" : "must be text";

@@ -1,5 +1,5 @@
 // Key sets of token issuers (RFC 7517): which keys may verify a signature here, and which are refused by name. No schema is loaded for it.
-import { isMapping } from "../schema/metadata.ts";
+import { isMapping } from "../schema/document.ts";
 
 /** Signature algorithms that are accepted, each with the family of its keys and their curve (RFC 7518 3.1, RFC 8037). Never `none`, and none
  *  by a shared secret: whoever verifies could sign. */

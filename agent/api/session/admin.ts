@@ -6,7 +6,6 @@ import type { HostBuilds } from "./upgrades.ts";
 export const ADMIN_SOCKET = "/run/ironmesh/admin.sock";
 /** The agent's user owns it. So it is not /var/log/ironmesh, where operators export the audit log. */
 export const LOG_DIR = "/var/log/ironmesh-agent";
-export const METRICS_PORT = 15020;
 /** Istio's path. It has durations in milliseconds, as Istio has; `/metrics` has seconds, as Prometheus' conventions demand. */
 export const ISTIO_METRICS_PATH = "/stats/prometheus";
 

@@ -1,9 +1,8 @@
 // What the server tells a member of the gossip pool: the keys, and who else is one. Names and addresses come from here alone.
 
 import { CLOCK_RIGHT_MS } from "../../base/clock.ts";
+import { GOSSIP_PORT } from "../schema/constants.ts";
 
-/** Agents: UDP and TCP, open between all hosts. */
-export const GOSSIP_PORT = 15946;
 /** Config servers: another one, since a server may share a host with an agent. */
 export const SERVER_GOSSIP_PORT = 15947;
 /** The config server's name in the pool; no host can have it. */

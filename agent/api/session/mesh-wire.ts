@@ -3,8 +3,6 @@
 // ALPN share no version, so their handshake fails.
 import { hostTag } from "./decisions.ts";
 
-export const MESH_PORT = 15008;
-
 /** What flows inside. */
 export type MeshAlpn =
   | "ironmesh/2+streams"

@@ -1,7 +1,8 @@
 // What an agent and the config server say to each other: JSON over one WebSocket each (mTLS), and over HTTPS to join and to
 // renew. Sources go out, every agent compiles for itself; so versions can differ. All sizes are bounded here.
 
-import type { RolloutReport, RolloutStatus } from "../ironmesh/rollout-status.ts";
+import type { RolloutReport } from "../ironmesh/rollout-status.ts";
+import type { ResourceDocument } from "../schema/document.ts";
 import type { PendingStep } from "./adoption.ts";
 import type { GivenChallenge, GivenCredential } from "./credentials.ts";
 import type { DecisionAnswer } from "./decisions.ts";
@@ -74,23 +75,6 @@ export type UnitBody =
   | { readonly is: "mesh"; readonly mesh: MeshSettings }
   /** While a step of `meshctl adopt --apply` is pending. */
   | { readonly is: "step"; readonly step: PendingStep };
-
-/** A resource as stored: what a person wrote, validated, with defaults not filled in. */
-export interface ResourceDocument {
-  readonly apiVersion: string;
-  readonly kind: string;
-  readonly metadata: {
-    readonly name: string;
-    readonly namespace: string;
-    readonly labels?: { readonly [name: string]: string };
-    readonly annotations?: { readonly [name: string]: string };
-    /** When a server first stored it, as ISO 8601 in UTC. Of two rules for one thing the older holds. Absent: the server of that time did not note it. */
-    readonly creationTimestamp?: string;
-  };
-  readonly spec: unknown;
-  /** Of a Rollout, as the server keeps it. */
-  readonly status?: RolloutStatus;
-}
 
 /** A resource that refuses more than it says, because parts of it cannot be enforced on a host. */
 export interface ClosedPart {

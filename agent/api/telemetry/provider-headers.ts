@@ -1,5 +1,5 @@
 // Headers that agents send to a provider often hold an API key. Only admins read their values.
-import type { ResourceDocument } from "../session/session.ts";
+import type { ResourceDocument } from "../schema/document.ts";
 
 /** In place of a value. The schemas refuse it, so that applying a reader's copy cannot destroy a key. */
 export const HIDDEN_VALUE = "(hidden)";

@@ -54,3 +54,6 @@ export const isLinkLocal = (address: string): boolean => /^fe[89ab]/.test(addres
 /** As the kernel writes it. */
 export const isLoopback = (address: string): boolean =>
   address === "::1" || address.startsWith("127.");
+
+/** An IPv4 end as it is usually written, also where its socket is one of IPv6. */
+export const unmapped = (end: string): string => end.replace(/^\[::ffff:([\d.]+)\]/, "$1");

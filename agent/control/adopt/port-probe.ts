@@ -4,8 +4,9 @@ import { connect as connectHttp2 } from "node:http2";
 import { connect as connectTcp } from "node:net";
 import type { Duplex } from "node:stream";
 import { connect as connectTls } from "node:tls";
+import { MESH_PORT } from "../../api/schema/constants.ts";
 import type { ProbeKind } from "../../api/session/adoption.ts";
-import { MESH_ALPN_HBONE, MESH_PORT } from "../../api/session/mesh-wire.ts";
+import { MESH_ALPN_HBONE } from "../../api/session/mesh-wire.ts";
 import { type OwnCertificate, uriIn } from "../client/server-tls.ts";
 
 const CONNECT_MS = 4_000;

@@ -1,6 +1,7 @@
 // Packs the services of a compile that the core does not need, and puts them in the place of the parts that were opened for it (record 84).
 import { networksOfHosts } from "../../api/networks.ts";
-import type { ResourceDocument, Unit, UnitBody } from "../../api/session/session.ts";
+import type { ResourceDocument } from "../../api/schema/document.ts";
+import type { Unit, UnitBody } from "../../api/session/session.ts";
 import type { SlotDraft } from "../../policy/compile/inputs/allocators.ts";
 import { splitServices, staysInCore } from "../../policy/compile/split-services.ts";
 import { type ReachContext, reachOf } from "../../policy/compile/unit-reach.ts";

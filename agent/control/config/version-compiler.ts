@@ -1,11 +1,12 @@
 // From the units of a version to its snapshot. In a large mesh only the core and the parts that a change concerns are compiled (record 84).
 // Whenever that gives an error or cannot be packed, everything is compiled, so a version is refused for the same reasons as ever.
+
+import type { ResourceDocument } from "../../api/schema/document.ts";
 import type {
   CatalogEndpoint,
   CatalogService,
   Manifest,
   MeshSettings,
-  ResourceDocument,
   Unit,
   UnitBody,
 } from "../../api/session/session.ts";

@@ -1,5 +1,7 @@
 // This host's seat in the gossip pool, and what the pool says of others as data threads read it.
-import { GOSSIP_PORT, type MembersAnswer, SERVER_MEMBER } from "../../api/session/gossip.ts";
+
+import { GOSSIP_PORT } from "../../api/schema/constants.ts";
+import { type MembersAnswer, SERVER_MEMBER } from "../../api/session/gossip.ts";
 import type { Clock, Random, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import type { Slots } from "../../base/slots.ts";

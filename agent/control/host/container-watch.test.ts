@@ -1,8 +1,9 @@
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import type { ContainerEvents } from "../../os/host/container-names.ts";
+import type { ProcessSelector } from "../../policy/local-workload.ts";
 import type { ContainerNames } from "../../policy/lookup/container-networks.ts";
-import type { ProcessSelector, Snapshot } from "../../policy/snapshot.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
 import { ContainerWatch } from "./container-watch.ts";
 
 const workloads = (...selectors: readonly ProcessSelector[]): Pick<Snapshot, "workloads"> => ({

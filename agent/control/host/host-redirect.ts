@@ -1,7 +1,8 @@
 // The host's redirect as an agent keeps it: the rules as each version wants them, and the lease by which names stay captured only while
 // the agent lives.
+
+import { MESH_PORT } from "../../api/schema/constants.ts";
 import type { AgentStatus } from "../../api/session/admin.ts";
-import { MESH_PORT } from "../../api/session/mesh-wire.ts";
 import type { Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import { hostAddresses } from "../../os/host/host-facts.ts";

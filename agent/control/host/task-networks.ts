@@ -2,9 +2,10 @@
 // address that CNI assigned, so the kernel is asked (agent/os/host/network-namespaces.ts). An address leaves with its veth, whatever the server says.
 import type { Timer, Timers } from "../../base/clock.ts";
 import type { NetworkOwner, OwnNetwork } from "../../os/host/network-namespaces.ts";
+import type { LocalWorkload } from "../../policy/local-workload.ts";
 import type { ContainerNames } from "../../policy/lookup/container-networks.ts";
 import { cgroupsOf, containersOf, mayHaveNetwork } from "../../policy/lookup/process-selectors.ts";
-import type { LocalWorkload, Snapshot } from "../../policy/snapshot.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
 
 /** Shorter than the time for which a call from an unknown address waits (agent/proxy/context/container-callers.ts). */
 const LOOK_EVERY_MS = 1_000;

@@ -2,7 +2,7 @@
 // (agent/os/tls/tls-files.ts), also while the server is away.
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
-import { isMapping } from "../../api/schema/metadata.ts";
+import { isMapping } from "../../api/schema/document.ts";
 import {
   CREDENTIAL_NAME,
   CREDENTIAL_PART_CHARS_MAX,

@@ -7,7 +7,8 @@ import type { Clock, Random, Timer, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import type { Result } from "../../base/result.ts";
 import type { ToldKeys } from "../../policy/jwt/jwks-cache.ts";
-import type { LocalWorkload, Snapshot } from "../../policy/snapshot.ts";
+import type { LocalWorkload } from "../../policy/local-workload.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
 
 /** Keys that an issuer took back are used no longer than this. */
 export const REFRESH_MS = 300_000;

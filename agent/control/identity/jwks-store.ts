@@ -1,6 +1,6 @@
 // Keys of token issuers on disk, so that an agent verifies tokens after a restart while their issuer is away.
 import { join } from "node:path";
-import { isMapping } from "../../api/schema/metadata.ts";
+import { isMapping } from "../../api/schema/document.ts";
 import { parseKeySet } from "../../api/security/jwks.ts";
 import { readIfThere, writeDurably } from "../../os/files/atomic-file.ts";
 import type { KeyStore } from "./jwks-refresher.ts";

@@ -1,9 +1,12 @@
 import { expect, test } from "bun:test";
+import {
+  GOSSIP_PORT,
+  MESH_PORT,
+  METRICS_PORT,
+  OUTBOUND_PORT_FIRST,
+  OUTBOUND_PORT_LAST,
+} from "../../api/schema/constants.ts";
 import { edgePort } from "../../api/schema/gateway-port.ts";
-import { METRICS_PORT } from "../../api/session/admin.ts";
-import { GOSSIP_PORT } from "../../api/session/gossip.ts";
-import { MESH_PORT } from "../../api/session/mesh-wire.ts";
-import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../../policy/compile/inputs/allocators.ts";
 import { CONTAINER_PORT, DNS_PORT, HOST_LISTENER_PORT, INBOUND_PORT } from "../state/options.ts";
 
 test("no gateway shares a port with the agent that serves it", () => {

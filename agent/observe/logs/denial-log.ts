@@ -14,8 +14,8 @@ import { networkOf } from "../../base/net/ip-text.ts";
 import type { AuthorizationRule } from "../../policy/authorization-rules.ts";
 import { FORWARDED_FOR } from "../../policy/authz/client-address.ts";
 import { claimsToKeep } from "../../policy/authz/recorded-claims.ts";
+import type { LocalWorkload } from "../../policy/local-workload.ts";
 import type { Caller, RequestView } from "../../policy/request-view.ts";
-import type { LocalWorkload } from "../../policy/snapshot.ts";
 
 /** Parts for callers with an identity, and for all others. */
 const PROVEN_PARTS = 48;

@@ -3,10 +3,10 @@
 import type { Clock } from "../../base/clock.ts";
 import type { AccessRecord } from "../../base/format/logged-call.ts";
 import type { Authorization } from "../../policy/authorization-rules.ts";
+import type { Asked } from "../../policy/authz/attributes.ts";
 import { auditsOf, dryRunVerdict, isAllowed, isWatched } from "../../policy/authz/authorize.ts";
-import type { Asked } from "../../policy/authz/clauses.ts";
+import type { LocalWorkload } from "../../policy/local-workload.ts";
 import type { RequestView } from "../../policy/request-view.ts";
-import type { LocalWorkload } from "../../policy/snapshot.ts";
 import type { SeriesTable } from "../metrics/series.ts";
 import type { AccessLog } from "./access-log.ts";
 

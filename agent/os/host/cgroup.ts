@@ -2,7 +2,6 @@
 // sees only the class id of the net_cls controller, which Mesos' `cgroups/net_cls` isolator gives each container (cgroups(7)).
 import { readFileSync, statSync } from "node:fs";
 import { dirname, join } from "node:path";
-import type { Owner } from "../../redirect/plan/input.ts";
 
 export interface CgroupMounts {
   readonly unified: string | undefined;
@@ -54,3 +53,18 @@ function classIdOf(directory: string): number {
     return 0; // the cgroup does not exist
   }
 }
+
+export type Owner =
+  | { readonly is: "uid"; readonly uid: number }
+  | { readonly is: "gid"; readonly gid: number }
+  /** A systemd slice, which stays when a unit restarts (its own cgroup does not, and a rule would miss the new one). */
+  | {
+      readonly is: "slice";
+      readonly slice: string;
+      /** Its cgroup's number when it was last looked at, where that is known. */
+      readonly cgroup?: number;
+    }
+  /** A cgroup of version 2 and all below it. A cgroup that is made anew has another inode, and needs a new rule. */
+  | { readonly is: "cgroup"; readonly path: string; readonly inode: number }
+  /** The `net_cls.classid` of a cgroup of version 1. */
+  | { readonly is: "class"; readonly classId: number };

@@ -3,10 +3,10 @@
 // (netlink(7), inotify(7)), so an idle host costs nothing.
 import { realpathSync } from "node:fs";
 import { dirname } from "node:path";
-import { ROUTE_PROTOCOL } from "../../redirect/plan/rules.ts";
 import { ARGUMENTS_AT, type Loop, SCRATCH_AT, type Watcher } from "../loop/loop.ts";
 import { setOption } from "../loop/socket.ts";
 import { ENOBUFS, SO_RCVBUF, SOCK_FLAGS, SOCK_RAW, SOL_SOCKET } from "../sys/libc.ts";
+import { ROUTE_PROTOCOL } from "../sys/marks.ts";
 import { DYNAMIC_USERS } from "./host-users.ts";
 
 /** Programs change several things in a row: the first report waits for the others. */

@@ -1,6 +1,7 @@
 // Who takes connections and datagrams on this host. The kernel is asked again and again whether something changed; ss(8) then tells all of it.
+
+import { unmapped } from "../../base/net/ip-text.ts";
 import { err, ok, type Result } from "../../base/result.ts";
-import { unmapped } from "../../redirect/guard/bypasses.ts";
 import type { Runner } from "../process/exec.ts";
 import { failure } from "../process/exec-error.ts";
 import { mapArena } from "../sys/ffi.ts";

@@ -1,9 +1,9 @@
 // Calls that the kernel holds until the agent answers for the server (NFQUEUE; linux/netfilter/nfnetlink_queue.h). What is held is a connection's
 // first packet: its caller still waits in connect(). See agent/redirect/plan/nfqueue.ts.
 import type { HeldCall, Standing, TellStanding } from "../../base/net/pending-connect.ts";
-import { HOLD_QUEUE, REFUSED_MARK, UNREACHABLE_MARK } from "../../redirect/plan/rules.ts";
 import { ARGUMENTS_AT, type Loop, RECEIVE_AT, RECEIVE_BYTES, type Watcher } from "../loop/loop.ts";
 import { EPERM, errnoName, type Libc, MSG_DONTWAIT, SOCK_FLAGS, SOCK_RAW } from "../sys/libc.ts";
+import { HOLD_QUEUE, REFUSED_MARK, UNREACHABLE_MARK } from "../sys/marks.ts";
 import { type PacketEnds, readIpPacket } from "./ip-packet.ts";
 
 const AF_NETLINK = 16;

@@ -1,7 +1,7 @@
 // Counts the agent's routes and routing rules in the kernel, and notices rules of others before them.
 
-import { DNS_TABLE, ROUTE_PROTOCOL } from "../../redirect/plan/rules.ts";
 import { AF_INET, AF_INET6 } from "../sys/libc.ts";
+import { DNS_TABLE, ROUTE_PROTOCOL } from "../sys/marks.ts";
 import { Rtnetlink } from "./rtnetlink.ts";
 
 const RTM_GETROUTE = 26;

@@ -3,11 +3,11 @@
 import { readFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 import { isIpv6Text, isLinkLocal, isLoopback } from "../../base/net/ip-text.ts";
-import { APP_MARK, type Family, RESERVED_CALLER } from "../../redirect/plan/rules.ts";
 import { CALLER_SYSCTLS, pathOf } from "../host/fwmark-accept.ts";
 import type { Loop } from "../loop/loop.ts";
 import type { DialFrom } from "../loop/socket.ts";
 import { isLocalAddress } from "../netlink/route.ts";
+import { APP_MARK, type Family, RESERVED_CALLER } from "../sys/marks.ts";
 
 /** The host's settings are read again after this time, when an app is dialled. */
 const KNOWN_FOR_MS = 1_000;

@@ -20,12 +20,7 @@ import { type HandshakeTurns, type HandshakeWaiter, handshakeTurns } from "./acc
 import { DialTurns } from "./dial-queue.ts";
 import { chainRefusal, onlyUri } from "./mesh-certificate.ts";
 import { MeshSessions, SESSIONS_MAX } from "./session-cache.ts";
-import {
-  type ConnectOptions,
-  type RawListener,
-  type TlsRuntime,
-  tlsRuntime,
-} from "./tls-runtime.ts";
+import { tlsRuntime } from "./tls-runtime.ts";
 import {
   type Dialling,
   HANDLERS,
@@ -33,6 +28,7 @@ import {
   type RawSocket,
   TlsStream,
 } from "./tls-stream.ts";
+import type { ConnectOptions, RawListener, TlsRuntime } from "./types.ts";
 
 /** A certificate chain and its key, PEM; replaced as a whole. */
 export interface MeshIdentityKey {

@@ -19,8 +19,9 @@ import { TcpStream } from "../tcp/tcp.ts";
 import { type HandshakeTurns, handshakeTurns } from "./accept-queue.ts";
 import { chainRefusal, namesIn } from "./mesh-certificate.ts";
 import { TlsFiles } from "./tls-files.ts";
-import { type ConnectOptions, type TlsRuntime, tlsRuntime } from "./tls-runtime.ts";
+import { tlsRuntime } from "./tls-runtime.ts";
 import { HANDLERS, type PeerCertificate, type RawSocket, TlsStream } from "./tls-stream.ts";
+import type { ConnectOptions, TlsRuntime } from "./types.ts";
 
 /** A server that is dialled by TLS. */
 export type OutsideTarget = PlainTarget & { readonly tls: OutsideTls };

@@ -13,6 +13,8 @@ import { TcpStream } from "../tcp/tcp.ts";
 import { TcpListener } from "../tcp/tcp-listener.ts";
 import { HandshakeTurns } from "./accept-queue.ts";
 import { StreamDuplex } from "./stream-duplex.ts";
+import type { PeerCertificate, RawSocket, TlsStream } from "./tls-stream.ts";
+import { certificateOf, type TlsError, verdictOf } from "./tls-verdict.ts";
 import type {
   AcceptOptions,
   ConnectOptions,
@@ -21,9 +23,7 @@ import type {
   RawHandlers,
   RawListener,
   TlsRuntime,
-} from "./tls-runtime.ts";
-import type { PeerCertificate, RawSocket, TlsStream } from "./tls-stream.ts";
-import { certificateOf, type TlsError, verdictOf } from "./tls-verdict.ts";
+} from "./types.ts";
 
 /** Servers kept for the next handshake; each has a context of its own, which costs a millisecond to make. */
 const IDLE_SERVERS_MAX = 16;

@@ -3,7 +3,6 @@
 // here never leaves the host: its destination is where a local program sent from.
 import type { Answerer } from "../../base/net/datagrams.ts";
 import type { OriginalDestination } from "../../base/net/net.ts";
-import { ANSWER_MARK } from "../../redirect/plan/rules.ts";
 import { writeSockaddr } from "../loop/address.ts";
 import { type Loop, SCRATCH_AT, SCRATCH_BYTES } from "../loop/loop.ts";
 import { setOption } from "../loop/socket.ts";
@@ -16,6 +15,7 @@ import {
   SOL_IPV6,
   SOL_SOCKET,
 } from "../sys/libc.ts";
+import { ANSWER_MARK } from "../sys/marks.ts";
 import { setSendRoom } from "./udp-socket.ts";
 
 const IPPROTO_RAW = 255;

@@ -3,10 +3,10 @@
 import type { AppCall, DatagramEvents, DatagramSocket } from "../../base/net/datagrams.ts";
 import { isLoopback } from "../../base/net/ip-text.ts";
 import type { OriginalDestination } from "../../base/net/net.ts";
-import { NEIGHBOUR_MARK, PUBLISHED_MARK } from "../../redirect/plan/rules.ts";
 import type { Loop } from "../loop/loop.ts";
 import { sourceTo } from "../loop/socket.ts";
 import { listensEverywhere } from "../netlink/socket-owner.ts";
+import { NEIGHBOUR_MARK, PUBLISHED_MARK } from "../sys/marks.ts";
 import type { AppDials } from "../tcp/transparent-dial.ts";
 import type { DatagramBatch } from "./datagram-batch.ts";
 import { UdpSocket } from "./udp-socket.ts";

@@ -1,7 +1,7 @@
 // A host chooses the user names in its observation, and so the accounts that are proposed for it. The grant of an account that the mesh already uses
 // gives that host the rights and the calls of others. Pure.
 import { readAuthorizationPolicy, titleOf } from "../../api/resource.ts";
-import type { ResourceDocument } from "../../api/session/session.ts";
+import type { ResourceDocument } from "../../api/schema/document.ts";
 
 const USERS_SHOWN_MAX = 4;
 

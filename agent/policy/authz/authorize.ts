@@ -10,7 +10,8 @@ import type {
 } from "../authorization-rules.ts";
 import { reaches } from "../listener-clients.ts";
 import type { Caller, RequestView } from "../request-view.ts";
-import { type Action, type Asked, isAnyOperation, type ReachedPort, ruleMiss } from "./clauses.ts";
+import type { Asked, ReachedPort } from "./attributes.ts";
+import { type Action, isAnyOperation, ruleMiss } from "./clauses.ts";
 
 export type Verdict =
   /** `policy`: the ALLOW policy that admitted; undefined when none applies to the workload. */

@@ -10,10 +10,11 @@ import type {
   SourceMatch,
 } from "../authorization-rules.ts";
 import { claimAt, claimMatches, type EndUser, isAnyPrincipal, principalText } from "../end-user.ts";
+import type { InboundPort } from "../local-workload.ts";
 import { type AddressBlocks, addressBlocks } from "../match/address-block.ts";
 import { comparedHost } from "../match/hosts.ts";
 import type { Caller, RequestView } from "../request-view.ts";
-import type { InboundPort } from "../snapshot.ts";
+import type { Asked, ReachedPort } from "./attributes.ts";
 import { clientAddress } from "./client-address.ts";
 import { accountOf, namespaceOf, principalOf, trustDomainOf } from "./identity-parts.ts";
 import {
@@ -25,16 +26,6 @@ import {
   matchesPresent,
 } from "./patterns.ts";
 
-/** What the caller reached: the app's port, and the address of this host that he dialled. */
-export interface ReachedPort {
-  readonly port: number;
-  readonly address: string;
-  /** How many proxies before the app may say where a request began. Undefined: none. */
-  readonly trustedProxies?: number | undefined;
-  readonly isUdp?: true | undefined;
-  /** Host of the service that the caller's agent called. Undefined: no agent told. */
-  readonly service?: string | undefined;
-}
 export const reachedPort = (
   { appPort, appAddress, trustedProxies, protocol }: InboundPort,
   address = appAddress,
@@ -46,15 +37,6 @@ export const reachedPort = (
   ...(protocol === "udp" ? { isUdp: true } : {}),
   ...(service === undefined ? {} : { service }),
 });
-
-export interface Asked {
-  readonly caller: Caller;
-  readonly destination: ReachedPort;
-  /** Undefined: an opaque connection. */
-  readonly request: RequestView | undefined;
-  /** Of the ClientHello that the app is to answer; undefined: it names none, or there is none. */
-  readonly serverName?: string | undefined;
-}
 
 export type Action = "allow" | "deny";
 export type SourceClause = keyof SourceMatch;

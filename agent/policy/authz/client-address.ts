@@ -2,7 +2,7 @@
 // workload says how many proxies stand before it. Each of them adds the address that it was called from, so the first trusted one wrote
 // the entry that is as far from the end. (Envoy: xff_num_trusted_hops.)
 import { canonicalAddress } from "../match/address-block.ts";
-import type { Asked } from "./clauses.ts";
+import type { Asked } from "./attributes.ts";
 
 export const FORWARDED_FOR = "x-forwarded-for";
 

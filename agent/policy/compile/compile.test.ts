@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import type { ResourceDocument } from "../../api/session/session.ts";
+import type { ResourceDocument } from "../../api/schema/document.ts";
 import { type CompileInput, compile } from "./compile.ts";
 import { PortBook, SlotBook } from "./inputs/allocators.ts";
 

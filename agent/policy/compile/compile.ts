@@ -3,33 +3,24 @@
 // not to be run, and what it touches fails closed all the same.
 
 import { NETWORK, networksOfHosts } from "../../api/networks.ts";
+import type { ResourceDocument } from "../../api/schema/document.ts";
 import { hostIdentity, SYSTEM_NAMESPACE } from "../../api/schema/spiffe.ts";
-import type {
-  CatalogEndpoint,
-  CatalogService,
-  MeshSettings,
-  ResourceDocument,
-} from "../../api/session/session.ts";
+import type { CatalogEndpoint, CatalogService, MeshSettings } from "../../api/session/session.ts";
 import type { Problem } from "../../base/result.ts";
+import { hasNoProcess, type LocalWorkload } from "../local-workload.ts";
 import { canonicalAddress } from "../match/address-block.ts";
 import { namespaceOf } from "../match/exported.ts";
 import { dnsNames, HostBook, meshHost } from "../match/hosts.ts";
 import { isPublicTopLevel } from "../match/public-top-level.ts";
-import {
-  hasNoProcess,
-  type LocalWorkload,
-  type PortView,
-  type Service,
-  type ServicePort,
-  type Snapshot,
-} from "../snapshot.ts";
+import type { PortView, Service, ServicePort, Snapshot } from "../snapshot.ts";
 import { compileGateways } from "./gateways/gateways.ts";
 import { compileUdpGateways } from "./gateways/udp-gateways.ts";
 import type { PortDraft, SlotDraft } from "./inputs/allocators.ts";
 import { outboundPolicyOf, pathNormalizationOf } from "./inputs/mesh-config.ts";
 import { dataThreadsOf } from "./inputs/proxy-config.ts";
 import { ReferenceGrants } from "./inputs/reference-grants.ts";
-import { ProblemList, type Sources, sortSources } from "./inputs/sources.ts";
+import { ProblemList } from "./inputs/rule.ts";
+import { type Sources, sortSources } from "./inputs/sources.ts";
 import { ConnectionRoutes } from "./routes/connection-routes.ts";
 import { HttpRoutes } from "./routes/http-route-hosts.ts";
 import { servedGateways } from "./routes/listeners.ts";

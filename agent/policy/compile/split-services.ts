@@ -1,7 +1,8 @@
 // Takes groups of services out of a compiled snapshot, each with its clusters and endpoints.
 import type { Cluster, Endpoint } from "../clusters.ts";
+import type { Sight } from "../local-workload.ts";
 import { type Part, type Renumbering, renumbered } from "../lookup/snapshot-parts.ts";
-import { hiddenKey, type Service, type Sight, type Snapshot } from "../snapshot.ts";
+import { hiddenKey, type Service, type Snapshot } from "../snapshot.ts";
 
 export interface Split {
   readonly core: Snapshot;

@@ -1,6 +1,8 @@
 // Which services a unit can concern, by the first labels of their hosts. All names of a service share that label, so a name resolves the same
 // way whether or not services of other labels are compiled. An answer may be too wide, never too narrow: test/golden/parts.test.ts compares with whole compiles.
-import type { ResourceDocument, UnitBody } from "../../api/session/session.ts";
+
+import type { ResourceDocument } from "../../api/schema/document.ts";
+import type { UnitBody } from "../../api/session/session.ts";
 import { labelOf } from "../lookup/snapshot-parts.ts";
 import { type Labels, labelsHold } from "../match/labels.ts";
 

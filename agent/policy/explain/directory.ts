@@ -6,7 +6,7 @@ import type { ExplainRefusal } from "../../api/session/explain.ts";
 import type { GatewayAddress } from "../../base/net/net.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import { principalOf } from "../authz/identity-parts.ts";
-import type { LocalWorkload } from "../snapshot.ts";
+import type { LocalWorkload } from "../local-workload.ts";
 
 export interface KnownWorkload {
   readonly name: string;

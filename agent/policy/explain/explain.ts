@@ -11,7 +11,7 @@ import type { Authorization, AuthorizationRules } from "../authorization-rules.t
 import { authorizationFor } from "../authz/authorize.ts";
 import { type Action, barePath, operationMiss } from "../authz/clauses.ts";
 import type { Authority } from "../ext-authz-provider.ts";
-import type { InboundPort, RateLimit } from "../snapshot.ts";
+import type { InboundPort, RateLimit } from "../local-workload.ts";
 import { type Judged, type Question, type RuleOutcome, ruleOutcome } from "./question.ts";
 import { operationMisses, traceRule } from "./rule-trace.ts";
 import { whatWouldAdmit } from "./suggest-edit.ts";

@@ -11,10 +11,10 @@ import { err, ok, type Result } from "../../base/result.ts";
 import { reachedPort } from "../authz/clauses.ts";
 import { userIn } from "../authz/recorded-claims.ts";
 import { portOf } from "../gateway-ports.ts";
+import type { InboundPort } from "../local-workload.ts";
 import { canonicalAddress } from "../match/address-block.ts";
 import { isMeshHost } from "../match/hosts.ts";
 import type { Caller, RequestView } from "../request-view.ts";
-import type { InboundPort } from "../snapshot.ts";
 import {
   type CompiledWorkload,
   type Directory,

@@ -7,10 +7,11 @@ import type {
   OperationMatch,
   SourceMatch,
 } from "../authorization-rules.ts";
-import { type Action, type Asked, AUTHORITY, type RulePart, ruleMiss } from "../authz/clauses.ts";
+import type { Asked } from "../authz/attributes.ts";
+import { type Action, AUTHORITY, type RulePart, ruleMiss } from "../authz/clauses.ts";
 import { FORWARDED_FOR } from "../authz/client-address.ts";
 import { claimName } from "../authz/recorded-claims.ts";
-import type { LocalWorkload } from "../snapshot.ts";
+import type { LocalWorkload } from "../local-workload.ts";
 
 /** The workload that is called, as the compiler left it. */
 export type Judged = Pick<

@@ -19,8 +19,8 @@ import {
   sourceMiss,
 } from "../authz/clauses.ts";
 import { namespaceOf, principalOf } from "../authz/identity-parts.ts";
+import type { InboundPort } from "../local-workload.ts";
 import type { Caller } from "../request-view.ts";
-import type { InboundPort } from "../snapshot.ts";
 import {
   fieldNotKept,
   isNotKept,

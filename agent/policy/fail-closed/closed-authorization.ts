@@ -1,6 +1,6 @@
 // The closed form of an AuthorizationPolicy: what it refuses at least, in fields that its reader knows. A DENY rule loses what is
 // unknown and so matches more; an ALLOW rule that has anything unknown is left out, and its policy still refuses everybody else.
-import { isMapping, type Mapping } from "../../api/schema/metadata.ts";
+import { isMapping, type Mapping } from "../../api/schema/document.ts";
 import type { DocumentReader, Place } from "./document-reader.ts";
 import { conditionForm } from "./value-forms.ts";
 

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { parseResource } from "../../api/parse-resource.ts";
-import { isMapping, type Mapping } from "../../api/schema/metadata.ts";
-import type { ResourceDocument } from "../../api/session/session.ts";
+import type { ResourceDocument } from "../../api/schema/document.ts";
+import { isMapping, type Mapping } from "../../api/schema/document.ts";
 import { closedForm } from "./closed-form.ts";
 import { Vocabulary } from "./document-reader.ts";
 import { ENFORCED_BY_ALL, ENFORCED_SINCE } from "./enforced-fields.ts";

@@ -3,9 +3,9 @@
 // Why so, and what a new field must keep to: docs/decisions/0040-closed-forms.md
 
 import { groupOf, kindOf, titleOf } from "../../api/resource.ts";
-import { isMapping } from "../../api/schema/metadata.ts";
+import type { ResourceDocument } from "../../api/schema/document.ts";
+import { isMapping } from "../../api/schema/document.ts";
 import { isDryRun } from "../../api/schema/policy-values.ts";
-import type { ResourceDocument } from "../../api/session/session.ts";
 import { closedAuthorization, denyAll } from "./closed-authorization.ts";
 import {
   closedConcurrencyLimit,

@@ -1,5 +1,5 @@
 // Closed forms of what else guards a workload: PeerAuthentication, RateLimit and the processes of a Workload.
-import { isMapping, type Mapping } from "../../api/schema/metadata.ts";
+import { isMapping, type Mapping } from "../../api/schema/document.ts";
 import { isPortText } from "../../api/schema/policy-values.ts";
 import { readAlternatives, readSelector } from "./closed-authorization.ts";
 import type { DocumentReader, Place } from "./document-reader.ts";

@@ -10,7 +10,7 @@ import {
   limitsOf,
   routed,
 } from "../../../test/support/policy/guarded-host.ts";
-import type { ResourceDocument } from "../../api/session/session.ts";
+import type { ResourceDocument } from "../../api/schema/document.ts";
 import { closedForm } from "./closed-form.ts";
 import { Vocabulary } from "./document-reader.ts";
 import { ENFORCED_BY_ALL, ENFORCED_SINCE } from "./enforced-fields.ts";

@@ -2,7 +2,7 @@
 // no rule sent it before, nor in plaintext.
 
 import type { ServiceEntrySpec } from "../../api/networking/service-entry.ts";
-import { isMapping, type Mapping } from "../../api/schema/metadata.ts";
+import { isMapping, type Mapping } from "../../api/schema/document.ts";
 import { isHostName, isOneAddress } from "../../api/schema/policy-values.ts";
 import { saysTls } from "../../api/schema/port-protocol.ts";
 import type { DocumentReader, Place } from "./document-reader.ts";

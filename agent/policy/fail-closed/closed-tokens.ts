@@ -1,6 +1,6 @@
 // The closed form of a RequestAuthentication. A part that is unknown may refuse requests that all known parts let pass, or say where else a
 // token is to be looked for, so that nothing short of refusing everybody is certain to refuse as much.
-import type { Mapping } from "../../api/schema/metadata.ts";
+import type { Mapping } from "../../api/schema/document.ts";
 import { denyAll } from "./closed-authorization.ts";
 import { DocumentReader, type Place } from "./document-reader.ts";
 

@@ -1,6 +1,6 @@
 // Reads a document by what one agent can enforce, and notes every part that it cannot. Nothing is copied and no path is written
 // while all is known, which is nearly always.
-import { isMapping, type Mapping } from "../../api/schema/metadata.ts";
+import { isMapping, type Mapping } from "../../api/schema/document.ts";
 import { conditionWord } from "../../api/schema/policy-values.ts";
 import {
   CLAIMS_WORD,

@@ -1,6 +1,7 @@
 // The forms that this version reads of a field's value. A value of another form is as unknown as a field of another name.
+
+import { isMapping, type Mapping } from "../../api/schema/document.ts";
 import { parseDuration } from "../../api/schema/duration.ts";
-import { isMapping, type Mapping } from "../../api/schema/metadata.ts";
 import {
   CIPHER_SUITES,
   hasBraces,

@@ -1,6 +1,6 @@
 // A token as text (RFC 7519, JWS compact form) into its header and claims. Nothing is proven by it: see validate.ts. Words of refusals are
 // those of Envoy, which people search for.
-import { isMapping, type Mapping } from "../../api/schema/metadata.ts";
+import { isMapping, type Mapping } from "../../api/schema/document.ts";
 import { isTokenAlgorithm } from "../../api/security/jwks.ts";
 import type { Claims } from "../end-user.ts";
 

@@ -1,6 +1,7 @@
 // Which workload a container is: the one that names it, else the one of the narrowest network that holds its address.
+
+import type { LocalWorkload } from "../local-workload.ts";
 import { type AddressBlocks, addressBlocks } from "../match/address-block.ts";
-import type { LocalWorkload } from "../snapshot.ts";
 import { containersOf, mayHaveNetwork } from "./process-selectors.ts";
 
 /** What this host's container runtimes tell of their containers. */

@@ -1,5 +1,6 @@
 // The virtual hosts of a gateway's port, as requests are looked up in them.
-import { bareHost, type GatewayHttp, type VirtualHost } from "../gateway-ports.ts";
+import type { GatewayHttp, VirtualHost } from "../gateway-ports.ts";
+import { bareHost } from "../match/hosts.ts";
 import { HostTable } from "./host-table.ts";
 import { RouteIndex } from "./route-index.ts";
 

@@ -1,6 +1,8 @@
 // How an agent reaches a port of its own host's workloads: by its own mesh port, as any other caller does. The redirect exempts the agent's
 // dials, so in plaintext it would reach the app past all policies.
-import { MESH_PORT, writeServerName } from "../../api/session/mesh-wire.ts";
+
+import { MESH_PORT } from "../../api/schema/constants.ts";
+import { writeServerName } from "../../api/session/mesh-wire.ts";
 import type { MeshRoute } from "../clusters.ts";
 import { wireName } from "../match/hosts.ts";
 import type { Snapshot } from "../snapshot.ts";

@@ -1,8 +1,9 @@
 // The services of a large mesh that stay packed until something asks for them (record 84). A part holds services that refer only to each
 // other, with their clusters and endpoints. Opening it appends these to the lists of a private copy of the snapshot, so no index ever moves.
 import type { Cluster, Endpoint } from "../clusters.ts";
+import type { Sight } from "../local-workload.ts";
 import { idsAt, idsOf, readRow } from "../packed-table.ts";
-import { hiddenKey, type Service, type Sight, type Snapshot } from "../snapshot.ts";
+import { hiddenKey, type Service, type Snapshot } from "../snapshot.ts";
 
 /** Indices count within the part. */
 export interface Part extends Pick<Snapshot, "services" | "clusters" | "endpoints"> {

@@ -1,6 +1,7 @@
 import { describe, expect, test } from "bun:test";
-import { MESH_PORT } from "../../api/session/mesh-wire.ts";
-import type { CatalogEndpoint, ResourceDocument } from "../../api/session/session.ts";
+import { MESH_PORT } from "../../api/schema/constants.ts";
+import type { ResourceDocument } from "../../api/schema/document.ts";
+import type { CatalogEndpoint } from "../../api/session/session.ts";
 import { type CompileInput, compile } from "../compile/compile.ts";
 import { PortBook, SlotBook } from "../compile/inputs/allocators.ts";
 import { Tables } from "./tables.ts";

@@ -142,3 +142,12 @@ export function comparedHost(text: string): string {
   const dot = lower.indexOf(".:");
   return dot < 0 ? lower : lower.slice(0, dot) + lower.slice(dot + 1);
 }
+
+/** Lower case, without port and final dot; an IPv6 address without its brackets. */
+export function bareHost(authority: string): string {
+  const lower = authority.toLowerCase();
+  if (lower.startsWith("[")) return lower.slice(1, lower.indexOf("]"));
+  const colon = lower.indexOf(":");
+  const host = colon < 0 ? lower : lower.slice(0, colon);
+  return host.endsWith(".") ? host.slice(0, -1) : host;
+}

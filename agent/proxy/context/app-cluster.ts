@@ -1,8 +1,8 @@
 // The app behind a port of this host as a cluster of one. Each calling host has its own, because the app sees whose a connection is; the limits of a
 // Sidecar hold for all of them together.
 
+import type { InboundPort } from "../../policy/local-workload.ts";
 import type { Caller } from "../../policy/request-view.ts";
-import type { InboundPort } from "../../policy/snapshot.ts";
 import { Target } from "../upstream/http-upstream.ts";
 import { UNLIMITED, type UpstreamCluster } from "../upstream/upstream-cluster.ts";
 import { type Arrival, appClusterName, appTarget, type Inbound } from "./arrival.ts";

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { MeshFixture, serverWith, VIP } from "../../../test/support/mesh/mesh-fixture.ts";
-import type { Protocol } from "../../policy/snapshot.ts";
+import type { Protocol } from "../../policy/local-workload.ts";
 import { appTarget } from "./arrival.ts";
 
 /** By then the host has a second address that no name leads to. */

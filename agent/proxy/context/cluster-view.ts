@@ -1,11 +1,12 @@
 // A cluster of the snapshot as one local identity dials it: an address and a way to each endpoint.
 import type { DialTarget, OriginalDestination, PlainTarget } from "../../base/net/net.ts";
 import type { Cluster, Endpoint } from "../../policy/clusters.ts";
+import type { LocalWorkload } from "../../policy/local-workload.ts";
 import { ownRoute } from "../../policy/lookup/own-route.ts";
 import type { InboundAt } from "../../policy/lookup/tables.ts";
 import { isVirtual } from "../../policy/match/address-block.ts";
 import { isNameBelow } from "../../policy/match/hosts.ts";
-import type { LocalWorkload, Snapshot } from "../../policy/snapshot.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
 import { groupsFor } from "../../resilience/localities.ts";
 import { endpointsAt, type HostNames } from "../connection/resolved-hosts.ts";
 import { Greetings } from "../connection/upstream-preamble.ts";

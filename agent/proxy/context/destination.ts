@@ -2,9 +2,10 @@
 import type { OriginalDestination } from "../../base/net/net.ts";
 import type { Party } from "../../observe/metrics/request-metrics.ts";
 import { defaultTcpRoute } from "../../policy/default-route.ts";
+import type { EgressListener } from "../../policy/local-workload.ts";
 import { portOf, type ServiceAt } from "../../policy/lookup/service-names.ts";
 import { isVirtual } from "../../policy/match/address-block.ts";
-import type { EgressListener, Service, ServicePort } from "../../policy/snapshot.ts";
+import type { Service, ServicePort } from "../../policy/snapshot.ts";
 import { type ForwardPlan, plainPlan } from "../http/request/traffic-plan.ts";
 import type { Target } from "../upstream/http-upstream.ts";
 import { type ClientView, type MeshView, partyOf } from "./mesh-view.ts";

@@ -11,17 +11,13 @@ import {
   type RequestFamily,
   UNKNOWN_PARTY,
 } from "../../observe/metrics/request-metrics.ts";
+import type { EgressListener, Sight } from "../../policy/local-workload.ts";
 import { hostOf, type ServiceAt } from "../../policy/lookup/service-names.ts";
 import { type InboundAt, Tables } from "../../policy/lookup/tables.ts";
 import { isVirtual } from "../../policy/match/address-block.ts";
 import type { Labels } from "../../policy/match/labels.ts";
 import type { Destination, HttpRoute } from "../../policy/routing.ts";
-import {
-  type EgressListener,
-  hiddenKey,
-  type Sight,
-  type Snapshot,
-} from "../../policy/snapshot.ts";
+import { hiddenKey, type Snapshot } from "../../policy/snapshot.ts";
 import type { Telemetry } from "../../policy/telemetry.ts";
 import { RolloutGuard, type VersionCount } from "../../resilience/rollout-guard.ts";
 import { NO_WORKLOAD } from "../connection/callers.ts";

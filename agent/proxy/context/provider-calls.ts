@@ -3,7 +3,7 @@
 // and could answer a check or read its headers.
 import type { Stream } from "../../base/net/net.ts";
 import { callerOfProgram } from "../connection/callers.ts";
-import { unreportedRole } from "../filters/mirror.ts";
+import { unreportedRole } from "../http/handler.ts";
 import { HttpConnection } from "../http/http-connection.ts";
 import { type ForwardPlan, plainPlan } from "../http/request/traffic-plan.ts";
 import type { ClientView } from "./mesh-view.ts";

@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import { answering, app, ask, ok } from "../../../test/support/http/http-conversation.ts";
 import { MeshFixture, serverWith } from "../../../test/support/mesh/mesh-fixture.ts";
 import type { AuthorizationRule } from "../../policy/authorization-rules.ts";
-import type { InboundPort } from "../../policy/snapshot.ts";
+import type { InboundPort } from "../../policy/local-workload.ts";
 
 const EVERYBODY: AuthorizationRule = { from: [], to: [], when: [] };
 

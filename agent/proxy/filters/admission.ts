@@ -1,8 +1,8 @@
 // What stands between a caller and a local workload's app. agent/proxy/filters/chain.ts says in which order.
 import { networkOf } from "../../base/net/ip-text.ts";
 import type { Denial } from "../../observe/logs/denial-log.ts";
+import type { Asked, ReachedPort } from "../../policy/authz/attributes.ts";
 import { authorizeRequest, isAskedAbout, isOpen, isWatched } from "../../policy/authz/authorize.ts";
-import type { Asked, ReachedPort } from "../../policy/authz/clauses.ts";
 import { clientAddress } from "../../policy/authz/client-address.ts";
 import type { Authority } from "../../policy/ext-authz-provider.ts";
 import type { Caller, RequestView } from "../../policy/request-view.ts";

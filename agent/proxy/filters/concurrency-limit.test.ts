@@ -9,7 +9,7 @@ import {
   serverWorkload,
   VIP,
 } from "../../../test/support/mesh/mesh-fixture.ts";
-import type { ConcurrencyLimit } from "../../policy/snapshot.ts";
+import type { ConcurrencyLimit } from "../../policy/local-workload.ts";
 
 const ANSWER_MS = 100;
 const GET = "GET / HTTP/1.1\r\nhost: server\r\n\r\n";

@@ -1,8 +1,8 @@
 // Queues requests for an app that works at its limit, by fair shares (agent/resilience/fair-shares.ts). This is the last step of admission.
 import { principalOf } from "../../policy/authz/identity-parts.ts";
 import { matchesPattern } from "../../policy/authz/patterns.ts";
+import type { ConcurrencyLimit } from "../../policy/local-workload.ts";
 import type { Caller, RequestView } from "../../policy/request-view.ts";
-import type { ConcurrencyLimit } from "../../policy/snapshot.ts";
 import { parseGrpcTimeout } from "../../protocol/grpc.ts";
 import { AdaptiveLimit } from "../../resilience/adaptive-limit.ts";
 import { FairShares, type Share } from "../../resilience/fair-shares.ts";

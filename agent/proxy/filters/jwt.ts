@@ -1,6 +1,6 @@
 // End users of the requests that a workload gets: who they are by their tokens, and what the app is told of them.
 
-import type { ReachedPort } from "../../policy/authz/clauses.ts";
+import type { ReachedPort } from "../../policy/authz/attributes.ts";
 import { Authenticator, TokenWait } from "../../policy/jwt/authenticate.ts";
 import { KeyBook, type ToldKeys } from "../../policy/jwt/jwks-cache.ts";
 import { isPreflight } from "../../policy/jwt/token-locations.ts";

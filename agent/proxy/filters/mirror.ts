@@ -5,7 +5,7 @@ import { type CloseReason, EDIT_ROOM, IGNORE, type Stream } from "../../base/net
 import { HeldBytes } from "../buffers/byte-buffer.ts";
 import { callerOfProgram } from "../connection/callers.ts";
 import type { ClientView } from "../context/mesh-view.ts";
-import type { HttpRole } from "../http/handler.ts";
+import { unreportedRole } from "../http/handler.ts";
 import { HttpConnection } from "../http/http-connection.ts";
 import type { HttpContext } from "../http/http-context.ts";
 import type { ForwardPlan } from "../http/request/traffic-plan.ts";
@@ -16,7 +16,6 @@ const ALL_UNSENT_BYTES_MAX = 16_777_216;
 /** Its connection ends with it. */
 const CLOSE = bytesOf("connection: close\r\n");
 const LINE_END = 10;
-const NO_FIELDS = new Uint8Array(0);
 const GONE: CloseReason = { is: "failed", code: "ECONNRESET" };
 
 /** A thread's. */
@@ -49,21 +48,6 @@ export class RequestCopies {
     else copy.drop();
   }
 }
-
-/** For requests of the agent's own. As in Istio, the caller's agent reports no copies: their failures are not its caller's. */
-export const unreportedRole = (plan: ForwardPlan): HttpRole => ({
-  decide: () => plan,
-  fieldsFor: () => NO_FIELDS,
-  mayStay: () => false,
-  renew() {},
-  familyOf: () => undefined,
-  peersOf: () => ({
-    downstreamAddress: "",
-    downstreamIdentity: undefined,
-    localAddress: "",
-    serverName: undefined,
-  }),
-});
 
 /** The client's end of a connection that only the agent knows. */
 export class RequestCopy implements Stream {

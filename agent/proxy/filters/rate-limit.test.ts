@@ -9,7 +9,7 @@ import {
   workload,
 } from "../../../test/support/mesh/mesh-fixture.ts";
 import { SharedSlots } from "../../base/slots.ts";
-import type { RateLimit } from "../../policy/snapshot.ts";
+import type { RateLimit } from "../../policy/local-workload.ts";
 import { bucketMemory, KeyedBuckets } from "../../resilience/keyed-buckets.ts";
 
 const limit = (changes: Partial<RateLimit> = {}): RateLimit => ({

@@ -1,5 +1,6 @@
 // Where a local process's request goes: by the service it dialled, by its Host, or straight on. agent/proxy/filters/chain.ts says in which order.
 import type { OriginalDestination, Stream } from "../../base/net/net.ts";
+import type { EgressListener } from "../../policy/local-workload.ts";
 import { asksClaims, pickDestination, routeHttp } from "../../policy/lookup/match-route.ts";
 import { isVirtual } from "../../policy/match/address-block.ts";
 import type {
@@ -10,7 +11,7 @@ import type {
   Mirror,
   RolloutPart,
 } from "../../policy/routing.ts";
-import type { EgressListener, ServicePort } from "../../policy/snapshot.ts";
+import type { ServicePort } from "../../policy/snapshot.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import { goesToOriginal } from "../context/cluster-view.ts";
 import { type Destined, endpointPlan, namedWithin } from "../context/destination.ts";

@@ -5,13 +5,13 @@ import type { RequestFamily } from "../../observe/metrics/request-metrics.ts";
 import { reachedPort } from "../../policy/authz/clauses.ts";
 import { clientAddress } from "../../policy/authz/client-address.ts";
 import {
-  bareHost,
   type GatewayHttp,
   type GatewayTlsServer,
   tlsServerFor,
 } from "../../policy/gateway-ports.ts";
 import { fieldBytes } from "../../policy/jwt/token-output.ts";
 import { virtualHostsOf } from "../../policy/lookup/gateway-hosts.ts";
+import { bareHost } from "../../policy/match/hosts.ts";
 import type { Caller, RequestView } from "../../policy/request-view.ts";
 import type { HeaderField, HttpRoute } from "../../policy/routing.ts";
 import type { Tracing } from "../../policy/telemetry.ts";

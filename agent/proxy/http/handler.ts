@@ -36,3 +36,20 @@ export interface HttpRole {
   /** The ends of a connection that a request came by, for the access log. */
   peersOf(downstream: Stream): Peers;
 }
+
+const NO_FIELDS = new Uint8Array(0);
+
+/** For requests of the agent's own. As in Istio, the caller's agent reports no copies: their failures are not its caller's. */
+export const unreportedRole = (plan: ForwardPlan): HttpRole => ({
+  decide: () => plan,
+  fieldsFor: () => NO_FIELDS,
+  mayStay: () => false,
+  renew() {},
+  familyOf: () => undefined,
+  peersOf: () => ({
+    downstreamAddress: "",
+    downstreamIdentity: undefined,
+    localAddress: "",
+    serverName: undefined,
+  }),
+});

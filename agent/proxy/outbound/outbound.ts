@@ -1,7 +1,8 @@
 // Connections of local processes towards the mesh: which service was meant, what it speaks, and which route takes it.
 import type { OriginalDestination, Stream } from "../../base/net/net.ts";
 import type { RequestFamily } from "../../observe/metrics/request-metrics.ts";
-import type { Protocol, ServicePort } from "../../policy/snapshot.ts";
+import type { Protocol } from "../../policy/local-workload.ts";
+import type { ServicePort } from "../../policy/snapshot.ts";
 import type { Tracing } from "../../policy/telemetry.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import { detectProtocol, type TakeOver } from "../connection/detection.ts";

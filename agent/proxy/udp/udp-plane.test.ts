@@ -3,7 +3,7 @@ import { TextEnd } from "../../../test/support/base/text-stream.ts";
 import { CLIENT_ID, SERVER_ID, VIP, workload } from "../../../test/support/mesh/mesh-fixture.ts";
 import { DENIED, UdpMesh } from "../../../test/support/mesh/udp-mesh.ts";
 import { captured, MemoryDatagrams } from "../../../test/support/network/memory-datagrams.ts";
-import type { RateLimit } from "../../policy/snapshot.ts";
+import type { RateLimit } from "../../policy/local-workload.ts";
 import { UDP_BOUNDS } from "./udp-context.ts";
 
 describe("a flow", () => {

@@ -4,7 +4,7 @@
 // with their device, which is no change by another program.
 
 import type { Runner } from "../../os/process/exec.ts";
-import { DNS_TABLE, type Family } from "../plan/rules.ts";
+import { DNS_TABLE, type Family } from "../../os/sys/marks.ts";
 
 const PROTOCOL = 144;
 /** Behind every route of the table that has none. */

@@ -3,8 +3,8 @@ import { isIpv6Text } from "../../base/net/ip-text.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Runner } from "../../os/process/exec.ts";
 import { failure } from "../../os/process/exec-error.ts";
+import type { Family } from "../../os/sys/marks.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
-import type { Family } from "../plan/rules.ts";
 import { createSets, endpointElement, setName } from "./iptables.ts";
 
 /** ipset knows protocols by name only from /etc/protocols, which small hosts lack; their numbers (IANA) it always knows. */

@@ -3,8 +3,8 @@
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Runner } from "../../os/process/exec.ts";
 import { failure } from "../../os/process/exec-error.ts";
+import type { Family } from "../../os/sys/marks.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
-import type { Family } from "../plan/rules.ts";
 import { applySets, destroySets, setChanges, undoSets } from "./ipset.ts";
 import { TABLES, tablesOf } from "./iptables.ts";
 import {

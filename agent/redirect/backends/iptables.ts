@@ -1,15 +1,15 @@
 // The plan in iptables' words (iptables(8), iptables-extensions(8)), for iptables-restore --noflush, one text per family.
 import { isIpv6Text } from "../../base/net/ip-text.ts";
+import type { Owner } from "../../os/host/cgroup.ts";
 import { slicePath } from "../../os/host/slice.ts";
-import type { AddressPort, Owner } from "../plan/input.ts";
+import { type Family, HOLD_QUEUE } from "../../os/sys/marks.ts";
+import type { AddressPort } from "../plan/input.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
 import {
   CALLERS_MAX,
   CALLERS_SECONDS,
   type Chain,
-  type Family,
   familyOf,
-  HOLD_QUEUE,
   hex,
   LOOPBACK,
   type Match,

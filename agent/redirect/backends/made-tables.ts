@@ -2,7 +2,7 @@
 // again, goes; a host without the program nft keeps it, which changes nothing for any packet.
 import { parseListing } from "../../base/format/nft-listing.ts";
 import type { Runner } from "../../os/process/exec.ts";
-import type { Family } from "../plan/rules.ts";
+import type { Family } from "../../os/sys/marks.ts";
 
 export async function removeMadeTables(
   family: Family,

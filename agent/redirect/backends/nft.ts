@@ -1,16 +1,15 @@
 // The plan in nft's words (nft(8)): one table of our own, replaced in one transaction.
 import { isIpv6Text } from "../../base/net/ip-text.ts";
+import type { Owner } from "../../os/host/cgroup.ts";
 import { slicePath } from "../../os/host/slice.ts";
-import type { Owner } from "../plan/input.ts";
+import { type Family, HOLD_QUEUE } from "../../os/sys/marks.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
 import {
   CALLERS_MAX,
   CALLERS_SECONDS,
   type Chain,
   type ChainName,
-  type Family,
   familyOf,
-  HOLD_QUEUE,
   type Hook,
   hex,
   LOOPBACK,

@@ -9,7 +9,7 @@ import {
   transaction,
   word,
 } from "../../os/netlink/netfilter.ts";
-import { HOLD_QUEUE } from "../plan/rules.ts";
+import { HOLD_QUEUE } from "../../os/sys/marks.ts";
 
 const NEW_RULE = (10 << 8) | 6;
 /** NLM_F_REQUEST, NLM_F_CREATE, NLM_F_APPEND */

@@ -2,19 +2,18 @@
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Runner } from "../../os/process/exec.ts";
 import { failure } from "../../os/process/exec-error.ts";
-import type { RedirectPlan } from "../plan/plan.ts";
 import {
   APP_MARK,
   CONTAINER_MARK,
   DNS_MARK,
   DNS_TABLE,
   type Family,
-  hex,
-  LOOPBACK,
   ROUTE_PROTOCOL,
   UDP_MARK,
   UDP_MASK,
-} from "../plan/rules.ts";
+} from "../../os/sys/marks.ts";
+import type { RedirectPlan } from "../plan/plan.ts";
+import { hex, LOOPBACK } from "../plan/rules.ts";
 
 const FLAG: Record<Family, string> = { ip: "-4", ip6: "-6" };
 /** As ip-rule(8) writes them. */

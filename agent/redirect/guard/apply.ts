@@ -5,6 +5,7 @@ import { isIpv6Text } from "../../base/net/ip-text.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { ConntrackSocket, End } from "../../os/netlink/conntrack-socket.ts";
 import type { Runner } from "../../os/process/exec.ts";
+import type { Family } from "../../os/sys/marks.ts";
 import {
   applyRedirect,
   redirectStatus,
@@ -13,7 +14,6 @@ import {
 } from "../backends/apply.ts";
 import type { AddressPort } from "../plan/input.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
-import type { Family } from "../plan/rules.ts";
 import {
   applyGuard,
   type Guarded,

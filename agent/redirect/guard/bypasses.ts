@@ -1,5 +1,7 @@
 // Connections to a declared port that are older than its redirect, and so go past the agent. The guard refuses new ones only: the kernel's
 // table of sockets is the list of its exceptions, and each ends with its connection.
+
+import { unmapped } from "../../base/net/ip-text.ts";
 import { placeText } from "../../base/net/listen-address.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Runner } from "../../os/process/exec.ts";
@@ -78,8 +80,6 @@ function readLine(line: string): SocketLine[] {
 
 /** Without the interface that a socket is bound to. */
 const bare = (end: string): string => end.replace(/%[^\]:]+/, "");
-/** An IPv4 end as it is usually written, also where its socket is one of IPv6. */
-export const unmapped = (end: string): string => end.replace(/^\[::ffff:([\d.]+)\]/, "$1");
 const addressOf = (end: string): string => unmapped(end).replace(/:\d+$/, "").replace(/[[\]]/g, "");
 const portOf = (end: string): number => Number(end.slice(end.lastIndexOf(":") + 1));
 

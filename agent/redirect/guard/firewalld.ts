@@ -3,9 +3,10 @@
 // seconds the next ones are redirected as everywhere. Not all of them, since agent and app would then have sockets with the same two ends.
 // What an administrator leaves untracked (NOTRACK) cannot be redirected either, so there all connections are given to the agent.
 
+import { REFUSED_MARK, UNREACHABLE_MARK } from "../../os/sys/marks.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
-import { hex, REFUSED_MARK, UNREACHABLE_MARK } from "../plan/rules.ts";
-import type { GuardChain, MakeRule } from "./host-firewall.ts";
+import { hex } from "../plan/rules.ts";
+import type { GuardChain, MakeRule } from "./chain.ts";
 
 /** The chain by which firewalld is known. */
 export const FIREWALLD = { family: "inet", table: "firewalld", name: "filter_INPUT" } as const;

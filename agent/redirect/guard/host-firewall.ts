@@ -2,15 +2,8 @@
 
 import { portsText } from "../backends/nft.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
+import type { GuardChain, MakeRule } from "./chain.ts";
 import { admit } from "./firewalld.ts";
-
-export interface GuardChain {
-  readonly name: string;
-  readonly hook: string;
-  readonly rules: readonly string[];
-}
-
-export type MakeRule = (text: string, why: string) => string;
 
 /** The guard judges packets before they are shown to others: where it is, they carry the agent's port. */
 export const GUARD_PRIORITY = { input: -310, output: -99 };

@@ -2,31 +2,24 @@
 // in, so it looks at the packet itself: a redirected one carries the agent's port by the time the guard sees it.
 // Its rules never change, only the elements of its sets do. See docs/decisions/0041-guard.md.
 import { isIpv6Text } from "../../base/net/ip-text.ts";
+import {
+  ANSWER_MARK,
+  APP_MARK,
+  DNS_MARK,
+  UDP_MARK,
+  UDP_MASK,
+  UNREACHABLE_MARK,
+} from "../../os/sys/marks.ts";
 import { nftElement, portsText } from "../backends/nft.ts";
 import { hookDifferences } from "../backends/nft-hooks.ts";
 import type { TableView } from "../backends/nft-kernel.ts";
 import type { AddressPort } from "../plan/input.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
-import {
-  ANSWER_MARK,
-  APP_MARK,
-  CALLERS_MAX,
-  CALLERS_SECONDS,
-  DNS_MARK,
-  hex,
-  UDP_MARK,
-  UDP_MASK,
-  UNREACHABLE_MARK,
-} from "../plan/rules.ts";
+import { CALLERS_MAX, CALLERS_SECONDS, hex } from "../plan/rules.ts";
 import { comment, readStamp } from "../plan/stamp.ts";
+import type { GuardChain, MakeRule } from "./chain.ts";
 import { ASKED_SETS, admittedSets, askingChains, isAsked, keepAsked } from "./firewalld.ts";
-import {
-  GUARD_PRIORITY,
-  type GuardChain,
-  type MakeRule,
-  SHOWN,
-  shownChains,
-} from "./host-firewall.ts";
+import { GUARD_PRIORITY, SHOWN, shownChains } from "./host-firewall.ts";
 import { sessionChains } from "./udp-sessions.ts";
 
 /**

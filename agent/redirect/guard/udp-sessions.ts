@@ -1,10 +1,11 @@
 // Servers of QUIC and DTLS have a socket for each caller, connected to it. iptables' TPROXY drops the datagrams of such callers, and nft's second rule for
 // them (verdictTexts() in agent/redirect/backends/nft.ts) has no equal there. So where iptables makes the redirect, the guard gives them to the agent before iptables is asked.
 
+import { SESSION_MARK } from "../../os/sys/marks.ts";
 import { tproxyPast } from "../backends/nft.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
-import { hex, SESSION_MARK } from "../plan/rules.ts";
-import type { GuardChain, MakeRule } from "./host-firewall.ts";
+import { hex } from "../plan/rules.ts";
+import type { GuardChain, MakeRule } from "./chain.ts";
 
 /** Behind conntrack, and before iptables' table mangle. */
 const BEFORE_MANGLE = -151;

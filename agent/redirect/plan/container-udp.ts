@@ -2,10 +2,11 @@
 // nft can do that for containers (see planBridged() in udp.ts).
 // Who sends is known by address. No answer proves it, so it must at least belong to the network behind the bridge.
 
+import { CONTAINER_MARK } from "../../os/sys/marks.ts";
 import { arrived, tried } from "./containers.ts";
 import type { RedirectInput } from "./input.ts";
 import { dnsPorts, local, rangesOf, udp } from "./parts.ts";
-import { type Chain, CONTAINER_MARK, type Match, type Rule, type Verdict } from "./rules.ts";
+import type { Chain, Match, Rule, Verdict } from "./rules.ts";
 
 const isCarried = ({ backend, containerBridges }: RedirectInput): boolean =>
   backend === "nft" && containerBridges.length > 0;

@@ -3,20 +3,12 @@
 //
 // What was forwarded before now comes in, and a firewall may drop that (ufw does). So one packet of a network is tried: if it does not arrive, its
 // sender's next attempt and all others of that network pass as if there were no mesh, until it is tried again.
+
+import { CONTAINER_MARK, DNS_MARK, REFUSED_MARK } from "../../os/sys/marks.ts";
 import type { RedirectInput } from "./input.ts";
 import { noteUp } from "./nfqueue.ts";
 import { appPorts, dnsPorts, local, rangesOf, tcp, udp } from "./parts.ts";
-import {
-  type Chain,
-  CONTAINER_MARK,
-  DNS_MARK,
-  type Match,
-  type MemoryName,
-  type PortRange,
-  REFUSED_MARK,
-  type Rule,
-  type Verdict,
-} from "./rules.ts";
+import type { Chain, Match, MemoryName, PortRange, Rule, Verdict } from "./rules.ts";
 
 const NAMES_MARK = CONTAINER_MARK + DNS_MARK;
 

@@ -1,6 +1,8 @@
 // What the agent sends to apps in their callers' names (agent/os/tcp/transparent-dial.ts), kept apart from what other programs' rules do.
+
+import { APP_MARK, APP_ZONE } from "../../os/sys/marks.ts";
 import { tcp, udp } from "./parts.ts";
-import { APP_MARK, APP_ZONE, type Chain } from "./rules.ts";
+import type { Chain } from "./rules.ts";
 
 /** A caller's own connection to the redirect may have the very ports that the agent uses towards the app in its name. */
 const dials = (): Chain => ({

@@ -1,4 +1,6 @@
 // Chains that refuse: answers from our ports that are not ours, and, where the host has no nft, what the redirect should have taken.
+
+import { APP_MARK, DNS_MARK, UDP_MARK, UDP_MASK } from "../../os/sys/marks.ts";
 import type { RedirectInput } from "./input.ts";
 import { unreachable } from "./nfqueue.ts";
 import {
@@ -13,15 +15,7 @@ import {
   tcp,
   udp,
 } from "./parts.ts";
-import {
-  APP_MARK,
-  type Chain,
-  DNS_MARK,
-  type Match,
-  type Rule,
-  UDP_MARK,
-  UDP_MASK,
-} from "./rules.ts";
+import type { Chain, Match, Rule } from "./rules.ts";
 import { udpPorts } from "./udp.ts";
 
 /** Only the handshake's answer is judged: a closed socket's last bytes and a kernel's RST carry no owner and must pass. On the

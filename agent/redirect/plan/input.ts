@@ -2,21 +2,7 @@
 import { isCgroupPath } from "../../base/net/cgroup-path.ts";
 import { ipFamily } from "../../base/net/ip-text.ts";
 import type { Problem } from "../../base/result.ts";
-
-export type Owner =
-  | { readonly is: "uid"; readonly uid: number }
-  | { readonly is: "gid"; readonly gid: number }
-  /** A systemd slice, which stays when a unit restarts (its own cgroup does not, and a rule would miss the new one). */
-  | {
-      readonly is: "slice";
-      readonly slice: string;
-      /** Its cgroup's number when it was last looked at, where that is known. */
-      readonly cgroup?: number;
-    }
-  /** A cgroup of version 2 and all below it. A cgroup that is made anew has another inode, and needs a new rule. */
-  | { readonly is: "cgroup"; readonly path: string; readonly inode: number }
-  /** The `net_cls.classid` of a cgroup of version 1. */
-  | { readonly is: "class"; readonly classId: number };
+import type { Owner } from "../../os/host/cgroup.ts";
 
 export interface RedirectWorkload {
   /** For comments and messages. */

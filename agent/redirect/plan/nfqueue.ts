@@ -4,9 +4,11 @@
 //   held                -> the agent's queue (agent/os/netlink/nfqueue.ts); without an agent the packet goes on
 //   owner, in           a packet marked REFUSED_MARK -> a port on which nobody listens, which the kernel answers itself
 //   guard               a packet marked UNREACHABLE_MARK -> "host unreachable"
+
+import { REFUSED_MARK, UNREACHABLE_MARK } from "../../os/sys/marks.ts";
 import type { RedirectInput } from "./input.ts";
 import { leaveTaken, local, rangesOf, tcp } from "./parts.ts";
-import { type Chain, type Match, REFUSED_MARK, type Rule, UNREACHABLE_MARK } from "./rules.ts";
+import type { Chain, Match, Rule } from "./rules.ts";
 
 const hold = { is: "call", chain: "held" } as const;
 const leave = { is: "return" } as const;

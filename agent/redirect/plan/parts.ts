@@ -1,11 +1,7 @@
 // What several chains of the redirect are made of.
-import {
-  type Owner,
-  ownersOf,
-  ownerText,
-  type RedirectInput,
-  type RedirectWorkload,
-} from "./input.ts";
+
+import type { Owner } from "../../os/host/cgroup.ts";
+import { ownersOf, ownerText, type RedirectInput, type RedirectWorkload } from "./input.ts";
 import type { Match, PortRange, Rule, Verdict } from "./rules.ts";
 
 export const tcp: Match = { is: "protocol", protocol: "tcp" };

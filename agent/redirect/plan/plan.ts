@@ -17,6 +17,7 @@
 //   hold_out, hold_in  see nfqueue.ts
 //   callers  who comes out at another one's listener, because conntrack remembers that one -> reset
 import { err, ok, type Problem, type Result } from "../../base/result.ts";
+import { DNS_MARK, DNS_TABLE, type Family } from "../../os/sys/marks.ts";
 import {
   fromContainers,
   holdContainers,
@@ -26,13 +27,7 @@ import {
 } from "./containers.ts";
 import { planDials } from "./dials.ts";
 import { planCallers, planGuard, planRefusals } from "./guard.ts";
-import {
-  type AddressPort,
-  checkInput,
-  ownersOf,
-  type RedirectInput,
-  type RedirectWorkload,
-} from "./input.ts";
+import { type AddressPort, checkInput, ownersOf, type RedirectInput } from "./input.ts";
 import { noteApps, noteUp, planHolds, withRefused } from "./nfqueue.ts";
 import {
   appPorts,
@@ -49,14 +44,7 @@ import {
   udp,
 } from "./parts.ts";
 import { planPublished } from "./published-ports.ts";
-import {
-  type Chain,
-  DNS_MARK,
-  DNS_TABLE,
-  type Family,
-  type PortRange,
-  type Rule,
-} from "./rules.ts";
+import type { Chain, PortRange, Rule } from "./rules.ts";
 import { planUdp, udpPorts } from "./udp.ts";
 
 export interface Route {

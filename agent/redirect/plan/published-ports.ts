@@ -1,17 +1,17 @@
 // What the agent sends to a container's published port in a caller's name. The container runtime leads it on to the container, so it must not be local
 // by its mark, as what goes to other apps is. The container's answers go to that caller's address, and belong to this host. Conntrack tells them apart.
-import type { RedirectInput } from "./input.ts";
-import { udp } from "./parts.ts";
+
 import {
   APP_MARK,
   APP_ZONE,
-  type Chain,
   CONTAINER_MARK,
   NEIGHBOUR_MARK,
   PUBLISHED_MARK,
   PUBLISHED_MASK,
-  type Rule,
-} from "./rules.ts";
+} from "../../os/sys/marks.ts";
+import type { RedirectInput } from "./input.ts";
+import { udp } from "./parts.ts";
+import type { Chain, Rule } from "./rules.ts";
 
 const marked = { is: "marked", mark: PUBLISHED_MARK, mask: PUBLISHED_MASK } as const;
 

@@ -1,19 +1,10 @@
 // The redirect of datagrams: local ones to declared UDP ports, and what other hosts send to a workload's.
 
+import { APP_MARK, SESSION_MARK, UDP_MARK, UDP_MASK } from "../../os/sys/marks.ts";
 import { fromContainers, planContainerDatagrams } from "./container-udp.ts";
 import type { RedirectInput } from "./input.ts";
 import { dnsPorts, exempt, leaveTaken, local, ownerRules, rangesOf, udp } from "./parts.ts";
-import {
-  APP_MARK,
-  type Chain,
-  type Match,
-  type PortRange,
-  type Rule,
-  SESSION_MARK,
-  UDP_MARK,
-  UDP_MASK,
-  type Verdict,
-} from "./rules.ts";
+import type { Chain, Match, PortRange, Rule, Verdict } from "./rules.ts";
 
 export const udpPorts = (input: RedirectInput): PortRange[] =>
   rangesOf(input.workloads.flatMap((workload) => workload.udpPorts ?? []));

@@ -1,6 +1,5 @@
 // Where an agent with these options listens; see docs/reference.md, "Ports".
-import { GOSSIP_PORT } from "../../../agent/api/session/gossip.ts";
-import { MESH_PORT } from "../../../agent/api/session/mesh-wire.ts";
+import { GOSSIP_PORT, MESH_PORT } from "../../../agent/api/schema/constants.ts";
 import { agentOf, type Facts, filesOf } from "../facts.ts";
 
 export interface AgentPort {

@@ -1,5 +1,7 @@
 // The gossip pool, as this host's agent sees it.
-import { GOSSIP_PORT, SERVER_MEMBER, wrongClockOf } from "../../../agent/api/session/gossip.ts";
+
+import { GOSSIP_PORT } from "../../../agent/api/schema/constants.ts";
+import { SERVER_MEMBER, wrongClockOf } from "../../../agent/api/session/gossip.ts";
 import { type Finding, tellerOf } from "../../host/finding.ts";
 import { clockWords } from "../../output/output.ts";
 import { agentOf, type Facts } from "../facts.ts";

@@ -1,7 +1,9 @@
 // Programs of this host that no Workload names, such as health checks to 127.0.0.1: the agent takes them for the host, and policies hold for them too, since a
 // host has many users.
-import { type Asked, ruleMiss } from "../../../agent/policy/authz/clauses.ts";
-import type { LocalWorkload } from "../../../agent/policy/snapshot.ts";
+
+import type { Asked } from "../../../agent/policy/authz/attributes.ts";
+import { ruleMiss } from "../../../agent/policy/authz/clauses.ts";
+import type { LocalWorkload } from "../../../agent/policy/local-workload.ts";
 import { type Finding, tellerOf } from "../../host/finding.ts";
 import { agentOf, type Facts } from "../facts.ts";
 

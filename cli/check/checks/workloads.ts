@@ -3,7 +3,7 @@ import {
   areContainers,
   type InboundPort,
   type LocalWorkload,
-} from "../../../agent/policy/snapshot.ts";
+} from "../../../agent/policy/local-workload.ts";
 import { type Finding, tellerOf } from "../../host/finding.ts";
 import { agentOf, type Facts } from "../facts.ts";
 import type { Listening } from "../reading/sockets.ts";

@@ -1,6 +1,6 @@
 import { Option } from "commander";
 import type { TokenRequest } from "../../../agent/api/operator/operator-api.ts";
-import { DEFAULT_NAMESPACE } from "../../../agent/api/resource.ts";
+import { DEFAULT_NAMESPACE } from "../../../agent/api/schema/constants.ts";
 import {
   isGrantableAccount,
   isHostName,

@@ -1,5 +1,6 @@
-import { DEFAULT_NAMESPACE, titleOf, typeOf } from "../../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../../agent/api/session/session.ts";
+import { titleOf, typeOf } from "../../../agent/api/resource.ts";
+import { DEFAULT_NAMESPACE } from "../../../agent/api/schema/constants.ts";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { usage } from "../../base/failure.ts";
 import {
   type AddCommand,

@@ -1,5 +1,5 @@
 import { canonicalJson, refOf, titleOf } from "../../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { lineDiff } from "../../../agent/base/line-diff.ts";
 import { EXIT_FAILED } from "../../base/failure.ts";
 import {

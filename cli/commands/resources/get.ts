@@ -1,5 +1,5 @@
 import { KINDS, type Kind, kindOf, typeOf } from "../../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { summaryOf } from "../../../agent/api/summary.ts";
 import { CommandFailure, usage } from "../../base/failure.ts";
 import {

@@ -3,7 +3,7 @@ import type {
   RolloutView,
   VersionFigures,
 } from "../../../agent/api/ironmesh/rollout-status.ts";
-import { DEFAULT_NAMESPACE } from "../../../agent/api/resource.ts";
+import { DEFAULT_NAMESPACE } from "../../../agent/api/schema/constants.ts";
 import { versionText } from "../../../agent/api/summary.ts";
 import { CommandFailure } from "../../base/failure.ts";
 import {

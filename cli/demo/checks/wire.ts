@@ -1,7 +1,8 @@
 // Step 2: pages come, and between the hosts there is TLS 1.3, sealed gossip, and nothing else. The capture began before the first
 // agent did.
-import { GOSSIP_PORT, SERVER_GOSSIP_PORT } from "../../../agent/api/session/gossip.ts";
-import { MESH_PORT } from "../../../agent/api/session/mesh-wire.ts";
+
+import { GOSSIP_PORT, MESH_PORT } from "../../../agent/api/schema/constants.ts";
+import { SERVER_GOSSIP_PORT } from "../../../agent/api/session/gossip.ts";
 import { type Flow, isAllTlsRecords, tlsVersionChosen } from "../lab/capture.ts";
 import { askOnce } from "../parts/http-client.ts";
 import { ECHO_PORT, gatewayOf, hostOf, namespaceOf, ORDINARY_NAME, UID } from "../parts/layout.ts";

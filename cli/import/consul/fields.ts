@@ -1,7 +1,8 @@
 // One object of a config entry. It records which fields were read, so that every other field is listed as lost.
 // It accepts Consul's spellings: CamelCase and snake_case, and HCL's blocks, which are lists of objects.
+
+import { isMapping, type Mapping } from "../../../agent/api/schema/document.ts";
 import { parseDuration } from "../../../agent/api/schema/duration.ts";
-import { isMapping, type Mapping } from "../../../agent/api/schema/metadata.ts";
 import { CommandFailure } from "../../base/failure.ts";
 import { type Advice, adviceFor, fieldKey, hasAdvice, type Loss } from "./losses.ts";
 

@@ -1,6 +1,6 @@
 // The data subset of HCL 1, in which `consul config write` takes config entries. It rejects everything else, such as `${...}`.
 // https://github.com/hashicorp/hcl/tree/v1.0.0#syntax. Decision 78 says why this is no library.
-import { isMapping, type Mapping } from "../../../agent/api/schema/metadata.ts";
+import { isMapping, type Mapping } from "../../../agent/api/schema/document.ts";
 import { err, ok, type Result } from "../../../agent/base/result.ts";
 
 const DEPTH_MAX = 32;

@@ -1,7 +1,7 @@
 // The input of an import, and how files become one. cli/import/read-consul.ts makes the same from a running Consul.
 import { lstatSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
-import { isMapping } from "../../../agent/api/schema/metadata.ts";
+import { isMapping } from "../../../agent/api/schema/document.ts";
 import { CommandFailure } from "../../base/failure.ts";
 import { Fields, type Origin } from "./fields.ts";
 import { parseHcl } from "./hcl.ts";

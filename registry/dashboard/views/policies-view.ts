@@ -8,7 +8,7 @@ import type {
   ResourcePage,
 } from "../../../agent/api/operator/page-views.ts";
 import { isKind, titleOf, typeOf } from "../../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import type { Clock } from "../../../agent/base/clock.ts";
 import type { Mesh } from "../../changes/mesh.ts";
 import { type MeshFacts, NO_FACTS } from "../../model/mesh-index.ts";

@@ -1,8 +1,8 @@
 // Resources as the dashboard shows them: YAML without secrets, and their effect in words.
 import { stringify } from "yaml";
 import { canonicalJson, readAuthorizationPolicy } from "../../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { isDryRun } from "../../../agent/api/schema/policy-values.ts";
-import type { ResourceDocument } from "../../../agent/api/session/session.ts";
 import { summaryOf } from "../../../agent/api/summary.ts";
 import { withoutSecrets, withoutUrlSecrets } from "../../model/redact.ts";
 

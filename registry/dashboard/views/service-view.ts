@@ -9,8 +9,9 @@ import {
   readWorkload,
   titleOf,
 } from "../../../agent/api/resource.ts";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import type { EndpointView, ServiceView } from "../../../agent/api/session/edges.ts";
-import type { CatalogService, ResourceDocument } from "../../../agent/api/session/session.ts";
+import type { CatalogService } from "../../../agent/api/session/session.ts";
 import { HostBook, meshHost, wildcardHolds } from "../../../agent/policy/match/hosts.ts";
 import { labelsHold } from "../../../agent/policy/match/labels.ts";
 import type { MeshFacts } from "../../model/mesh-index.ts";

@@ -1,6 +1,6 @@
 // What a change costs on the wire, and when a host counts as current.
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import type { ResourceDocument } from "../../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { fullTierTest } from "../../../test/support/base/full-tier.ts";
 import {
   documentOf,

@@ -1,7 +1,7 @@
 // A client of the benchmark, run inside host b: applies changes of one resource, one after the other, and says how long each took from
 // the request to the last agent's ack. `bun change.ts AGENTS ROUNDS`; needs the operator's context in the environment.
 import { setTimeout } from "node:timers/promises";
-import type { ResourceDocument } from "../../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { chooseContext } from "../../../cli/client/contexts.ts";
 import { ServerClient } from "../../../cli/client/server-client.ts";
 

@@ -9,7 +9,7 @@ import {
   test,
 } from "bun:test";
 import type { ChildProcess } from "node:child_process";
-import { MESH_PORT } from "../../../agent/api/session/mesh-wire.ts";
+import { MESH_PORT } from "../../../agent/api/schema/constants.ts";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
 import { type Member, Mesh } from "../support/mesh.ts";

@@ -2,7 +2,7 @@
 // else goes on, and people are told.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { chownSync, readdirSync } from "node:fs";
-import type { ResourceDocument } from "../../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { SqliteStore } from "../../../registry/store/sqlite.ts";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";

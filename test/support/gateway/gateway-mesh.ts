@@ -2,7 +2,7 @@
 // workload's name and the request that reached it.
 import { readResources } from "../../../agent/api/read-yaml.ts";
 import { readWorkload } from "../../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import type { TlsTerms } from "../../../agent/base/net/tls-settings.ts";
 import type { Problem } from "../../../agent/base/result.ts";
 import { type Compiled, compile } from "../../../agent/policy/compile/compile.ts";

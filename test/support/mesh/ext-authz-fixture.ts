@@ -6,8 +6,8 @@ import type {
 } from "../../../agent/policy/authorization-rules.ts";
 import { withoutLoops } from "../../../agent/policy/compile/workloads/ext-authz.ts";
 import type { Authority } from "../../../agent/policy/ext-authz-provider.ts";
+import type { LocalWorkload } from "../../../agent/policy/local-workload.ts";
 import { HostBook } from "../../../agent/policy/match/hosts.ts";
-import type { LocalWorkload } from "../../../agent/policy/snapshot.ts";
 import { TextEnd } from "../base/text-stream.ts";
 import { bytesOfLatin1 } from "../http/naive-http1.ts";
 import { answerEach, Hop, OK } from "../http/one-hop.ts";

@@ -5,7 +5,7 @@ import { watchFile } from "node:fs";
 import { createServer } from "node:http";
 import { readResources } from "../../../agent/api/read-yaml.ts";
 import { readWorkload } from "../../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import type { Problem } from "../../../agent/base/result.ts";
 import { Loop } from "../../../agent/os/loop/loop.ts";
 import { compile } from "../../../agent/policy/compile/compile.ts";

@@ -18,13 +18,9 @@ import { type SeriesAnnouncement, SeriesTable } from "../../../agent/observe/met
 import { webSocketKeys } from "../../../agent/os/sys/websocket-keys.ts";
 import { verifyToken } from "../../../agent/pki/token-signature.ts";
 import type { Cluster, Endpoint } from "../../../agent/policy/clusters.ts";
+import type { InboundPort, LocalWorkload } from "../../../agent/policy/local-workload.ts";
 import type { HttpRoute } from "../../../agent/policy/routing.ts";
-import type {
-  InboundPort,
-  LocalWorkload,
-  Service,
-  Snapshot,
-} from "../../../agent/policy/snapshot.ts";
+import type { Service, Snapshot } from "../../../agent/policy/snapshot.ts";
 import { AppConnections } from "../../../agent/protocol/http2/pools/app-connections.ts";
 import { TunnelDials } from "../../../agent/protocol/http2/pools/hbone-dialer.ts";
 import { sharedByThread } from "../../../agent/protocol/http2/thread-state.ts";

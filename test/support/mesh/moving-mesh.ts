@@ -1,6 +1,7 @@
 // Two hosts of moving-host.ts, and connections of each kind between their programs.
 import { SeededRandom } from "../../../agent/base/clock.ts";
-import type { LocalWorkload, Snapshot } from "../../../agent/policy/snapshot.ts";
+import type { LocalWorkload } from "../../../agent/policy/local-workload.ts";
+import type { Snapshot } from "../../../agent/policy/snapshot.ts";
 import { TextEnd } from "../base/text-stream.ts";
 import { VirtualClock } from "../base/virtual-clock.ts";
 import { MemoryFabric, type MemoryNetworkConfig } from "../network/memory-network.ts";

@@ -1,6 +1,6 @@
 // Client and server of the fixture with their planes of datagrams, on one cable of memory, and an app that answers.
 import { expect } from "bun:test";
-import type { InboundPort, LocalWorkload } from "../../../agent/policy/snapshot.ts";
+import type { InboundPort, LocalWorkload } from "../../../agent/policy/local-workload.ts";
 import { UDP_BOUNDS, type UdpBounds } from "../../../agent/proxy/udp/udp-context.ts";
 import { UdpPlane } from "../../../agent/proxy/udp/udp-plane.ts";
 import { ALPN_DATAGRAMS } from "../../../agent/proxy/upstream/mesh-alpn.ts";

@@ -2,8 +2,9 @@
 
 import type { WorkloadSpec } from "../../../agent/api/ironmesh/workload.ts";
 import { readResources } from "../../../agent/api/read-yaml.ts";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { writeServerName } from "../../../agent/api/session/mesh-wire.ts";
-import type { CatalogService, ResourceDocument } from "../../../agent/api/session/session.ts";
+import type { CatalogService } from "../../../agent/api/session/session.ts";
 import type { Problem } from "../../../agent/base/result.ts";
 import { compile } from "../../../agent/policy/compile/compile.ts";
 import { PortBook, SlotBook } from "../../../agent/policy/compile/inputs/allocators.ts";

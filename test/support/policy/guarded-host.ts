@@ -1,7 +1,8 @@
 // One host with guarded workloads, random documents that guard them, and who then may do what: for tests of closed forms.
 import fc from "fast-check";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { DRY_RUN } from "../../../agent/api/schema/policy-values.ts";
-import type { CatalogService, ResourceDocument } from "../../../agent/api/session/session.ts";
+import type { CatalogService } from "../../../agent/api/session/session.ts";
 import type { Authorization } from "../../../agent/policy/authorization-rules.ts";
 import {
   authorizeConnection,

@@ -1,6 +1,6 @@
 // Runs `meshctl import consul`, and judges calls by the result with the agents' own compiler and policy engine.
 import fc from "fast-check";
-import type { ResourceDocument } from "../../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { authorizeConnection, authorizeRequest } from "../../../agent/policy/authz/authorize.ts";
 import { reachedPort } from "../../../agent/policy/authz/clauses.ts";
 import type { Loss } from "../../../cli/import/consul/losses.ts";

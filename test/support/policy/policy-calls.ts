@@ -11,8 +11,8 @@ import {
   type Question,
 } from "../../../agent/policy/explain/question.ts";
 import type { Authority } from "../../../agent/policy/ext-authz-provider.ts";
+import type { InboundPort } from "../../../agent/policy/local-workload.ts";
 import type { Caller, RequestView } from "../../../agent/policy/request-view.ts";
-import type { InboundPort } from "../../../agent/policy/snapshot.ts";
 
 export const PORT: InboundPort = {
   appAddress: "10.0.0.5",

@@ -1,11 +1,8 @@
 // The host behind the rules of a section of test/routes: its programs send the requests of the rows, through the real compiler and data
 // path, to apps that write down what reaches them. README.md of the tables describes what there is.
 import { readResources } from "../../../agent/api/read-yaml.ts";
-import type {
-  CatalogEndpoint,
-  CatalogService,
-  ResourceDocument,
-} from "../../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
+import type { CatalogEndpoint, CatalogService } from "../../../agent/api/session/session.ts";
 import type { Problem } from "../../../agent/base/result.ts";
 import { compile } from "../../../agent/policy/compile/compile.ts";
 import { PortBook, SlotBook } from "../../../agent/policy/compile/inputs/allocators.ts";

@@ -1,10 +1,10 @@
 // Ports that this host's agent serves as a gateway: the Gateways that select its Workloads, and the VirtualServices bound to those.
 import { type GatewayServerSpec, saysHttp, saysTls } from "../../../api/networking/gateway.ts";
 import { type GatewayPort, gatewayPort } from "../../gateway-ports.ts";
+import type { GatewaySettings, InboundPort, LocalWorkload } from "../../local-workload.ts";
 import { canonicalAddress } from "../../match/address-block.ts";
 import { labelsHold } from "../../match/labels.ts";
-import type { GatewaySettings, InboundPort, LocalWorkload } from "../../snapshot.ts";
-import type { ProblemList, Sources } from "../inputs/sources.ts";
+import type { ProblemList } from "../inputs/rule.ts";
 import { serverOf } from "../routes/listener-tls.ts";
 import { listenersOf, serves } from "../routes/listeners.ts";
 import {

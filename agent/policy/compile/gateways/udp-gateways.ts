@@ -1,6 +1,6 @@
 // UDP ports that this host's agent serves as a gateway: listeners of the Gateway API's Gateways, and the UDPRoutes attached to them.
 import { type GatewayDatagrams, gatewayPort } from "../../gateway-ports.ts";
-import type { GatewaySettings, LocalWorkload } from "../../snapshot.ts";
+import type { GatewaySettings, LocalWorkload } from "../../local-workload.ts";
 import { type Listener, listenersOf, serves } from "../routes/listeners.ts";
 import type { GatewaysDeps } from "./gateway-servers.ts";
 

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
-import { OUTBOUND_PORT_FIRST, PortBook, SLOTS_PER_BLOCK, SlotBook } from "./allocators.ts";
+import { OUTBOUND_PORT_FIRST } from "../../../api/schema/constants.ts";
+import { PortBook, SLOTS_PER_BLOCK, SlotBook } from "./allocators.ts";
 
 test("an owner keeps its slots from one adopted draft to the next", () => {
   const book = new SlotBook(10, 1000);

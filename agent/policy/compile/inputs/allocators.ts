@@ -1,12 +1,10 @@
 // Numbers that stay with their owner from one snapshot to the next: shared slots by cluster and endpoint, outbound ports by
 // local workload. Agent state, not part of the snapshot: compile() asks a draft, control/ adopts the draft once its snapshot is
 // live. What an owner gave up goes to the end of the queue, so a number changes hands as late as it can.
+import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../../../api/schema/constants.ts";
 
 /** Slots come in blocks of this many: an endpoint needs 5, a cluster 4. */
 export const SLOTS_PER_BLOCK = 5;
-
-export const OUTBOUND_PORT_FIRST = 15101;
-export const OUTBOUND_PORT_LAST = 15199;
 
 type Entry = readonly [key: string, number: number];
 

@@ -4,7 +4,7 @@
 import type { HttpMatchSpec, StringMatchSpec } from "../../../api/networking/http-match.ts";
 import type { HttpRouteSpec, VirtualServiceSpec } from "../../../api/networking/virtual-service.ts";
 import { isExportedTo } from "../../match/exported.ts";
-import type { ProblemList, Rule } from "./sources.ts";
+import type { ProblemList, Rule } from "./rule.ts";
 
 type Part = Rule<VirtualServiceSpec>;
 /** All that others delegate to is in its place. */

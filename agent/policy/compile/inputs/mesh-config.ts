@@ -1,7 +1,7 @@
 // What a MeshConfig compiles to. There is one at most (agent/api/schema/metadata.ts); fields that it leaves out are as the config server was started.
 import type { MeshConfigSpec } from "../../../api/ironmesh/mesh-config.ts";
 import type { MeshSettings } from "../../../api/session/session.ts";
-import type { Rule } from "./sources.ts";
+import type { Rule } from "./rule.ts";
 
 const OUTBOUND_POLICIES = { ALLOW_ANY: "allow_any", REGISTRY_ONLY: "registry_only" } as const;
 

@@ -1,6 +1,6 @@
 // What a service port speaks, by Istio's rules: the declared protocol, else the port's name, else well-known numbers, else the
 // first bytes. https://istio.io/latest/docs/ops/configuration/traffic-management/protocol-selection/
-import type { Protocol } from "../../snapshot.ts";
+import type { Protocol } from "../../local-workload.ts";
 
 export interface PortProtocol {
   readonly protocol: Protocol;

@@ -2,7 +2,7 @@
 import type { ProxyConfigSpec } from "../../../api/networking/proxy-config.ts";
 import type { Labels } from "../../match/labels.ts";
 import { labelsHold } from "../../match/labels.ts";
-import type { Rule } from "./sources.ts";
+import type { Rule } from "./rule.ts";
 
 interface Carried {
   readonly namespace: string;

@@ -1,7 +1,7 @@
 // Which resources may name those of other namespaces, as ReferenceGrants say.
 import type { ReferenceGrantSpec } from "../../../api/gateway-api/gateway-api.ts";
 import { GATEWAY_API_GROUP } from "../../../api/schema/route-refs.ts";
-import type { Rule } from "./sources.ts";
+import type { Rule } from "./rule.ts";
 
 export type RouteKind = "HTTPRoute" | "GRPCRoute" | "TCPRoute" | "TLSRoute" | "UDPRoute";
 

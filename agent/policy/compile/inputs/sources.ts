@@ -1,6 +1,5 @@
 // The resources of a compile, sorted into kinds and into the order that decides between equals, and the list of problems.
 
-import type { RolloutStatus } from "../../../api/ironmesh/rollout-status.ts";
 import type { DestinationRuleSpec } from "../../../api/networking/destination-rule.ts";
 import {
   type Kind,
@@ -34,22 +33,11 @@ import {
   type SpecOfKind,
   titleOf,
 } from "../../../api/resource.ts";
-import type { ClosedPart, ResourceDocument } from "../../../api/session/session.ts";
-import type { Problem } from "../../../base/result.ts";
+import type { ResourceDocument } from "../../../api/schema/document.ts";
 import { closedFor, closedForm } from "../../fail-closed/closed-form.ts";
 import { type WholeVirtualService, withDelegates } from "./delegates.ts";
 import { type WholeGateway, withListenerSets } from "./listener-sets.ts";
-
-export interface Rule<Spec> {
-  readonly name: string;
-  readonly namespace: string;
-  readonly labels: { readonly [name: string]: string };
-  readonly annotations?: { readonly [name: string]: string } | undefined;
-  /** `Kind namespace/name`. */
-  readonly title: string;
-  readonly spec: Spec;
-  readonly status?: RolloutStatus | undefined;
-}
+import type { ProblemList, Rule } from "./rule.ts";
 
 export type Sources = {
   readonly [K in Exclude<Kind, Whole>]: readonly Rule<SpecOfKind[K]>[];
@@ -142,50 +130,4 @@ function enforceable(
   const parts = unknown.length > 0 ? unknown : closedFor(doc);
   if (parts.length > 0) problems.closed(titleOf(doc), parts);
   return document;
-}
-
-/** Of each severity. Bounded: a mesh with one mistake in every resource must not fill the log or a reply. */
-export const PROBLEMS_MAX = 1000;
-
-/** Documents that a snapshot names as closed. */
-const CLOSED_MAX = 100;
-const UNKNOWN_PART =
-  "is unknown to this version, which therefore refuses more than the resource says: upgrade the agent";
-
-/** Told once each: the same rule is read again for every port and namespace it touches. */
-export class ProblemList {
-  readonly #problems = new Map<string, Problem>();
-  readonly #closed: ClosedPart[] = [];
-  #warnings = 0;
-
-  error(document: string, path: string, reason: string): void {
-    if (this.#problems.size - this.#warnings < PROBLEMS_MAX)
-      this.#problems.set(`${document} ${path} ${reason}`, {
-        document,
-        path,
-        reason,
-        severity: "error",
-      });
-  }
-
-  warn(document: string, path: string, reason: string): void {
-    const key = `${document} ${path} ${reason}`;
-    if (this.#warnings >= PROBLEMS_MAX || this.#problems.has(key)) return;
-    this.#warnings++;
-    this.#problems.set(key, { document, path, reason, severity: "warning" });
-  }
-
-  /** This version knows the document only in part, and enforces its closed form. */
-  closed(document: string, unknown: readonly string[]): void {
-    if (this.#closed.length < CLOSED_MAX) this.#closed.push({ document, unknown });
-    for (const path of unknown) this.warn(document, path, UNKNOWN_PART);
-  }
-
-  get closedParts(): readonly ClosedPart[] {
-    return this.#closed;
-  }
-
-  get all(): readonly Problem[] {
-    return [...this.#problems.values()];
-  }
 }

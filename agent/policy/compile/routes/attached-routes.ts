@@ -2,7 +2,8 @@
 import { GATEWAY_API_GROUP, type ParentRefSpec } from "../../../api/schema/route-refs.ts";
 import { type HostBook, wildcardHolds } from "../../match/hosts.ts";
 import type { RouteKind } from "../inputs/reference-grants.ts";
-import type { ProblemList, Rule, Sources } from "../inputs/sources.ts";
+import type { ProblemList, Rule } from "../inputs/rule.ts";
+import type { Sources } from "../inputs/sources.ts";
 import type { ServiceSource } from "../services/services.ts";
 import { type Listener, listenersOf, takesKind, takesNamespace } from "./listeners.ts";
 

@@ -2,7 +2,7 @@
 import type { BackendRefSpec } from "../../../api/schema/route-refs.ts";
 import type { HostBook } from "../../match/hosts.ts";
 import type { ReferenceGrants, Referrer } from "../inputs/reference-grants.ts";
-import type { ProblemList } from "../inputs/sources.ts";
+import type { ProblemList } from "../inputs/rule.ts";
 import type { GatewayClient } from "../services/backend-tls.ts";
 import type { Clusters } from "../services/clusters.ts";
 import type { ServiceSource } from "../services/services.ts";

@@ -19,7 +19,7 @@ import { byRank } from "./http-route-match.ts";
 import { type CalledAt, type RankedRoute, rankedRoutes } from "./http-route-rules.ts";
 import type { Listener } from "./listeners.ts";
 import type { Rollouts } from "./rollouts.ts";
-import { reachable } from "./routes.ts";
+import { reachable } from "./route-fields.ts";
 import type { HostDrafts } from "./virtual-hosts.ts";
 
 type HttpRouteRule = Route<HttpRouteSpec>;

@@ -5,7 +5,7 @@ import type { GatewayServerSpec } from "../../../api/networking/gateway.ts";
 import type { GatewayTlsSpec } from "../../../api/networking/gateway-tls.ts";
 import { CIPHER_SUITES, suitesIn, TERMINATE_MODE } from "../../../api/schema/policy-values.ts";
 import type { ReferenceGrants, Referrer } from "../inputs/reference-grants.ts";
-import type { ProblemList } from "../inputs/sources.ts";
+import type { ProblemList } from "../inputs/rule.ts";
 import type { Listener } from "./listeners.ts";
 
 /** Undefined: the listener may use none of its certificates, or of the authorities that it names for clients. That is told. */

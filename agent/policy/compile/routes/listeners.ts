@@ -2,13 +2,14 @@
 import type { ListenersSpec } from "../../../api/gateway-api/gateway-api.ts";
 import type { WorkloadSpec } from "../../../api/ironmesh/workload.ts";
 import { GATEWAY_API_GROUP } from "../../../api/schema/route-refs.ts";
+import type { LocalWorkload } from "../../local-workload.ts";
 import { meshHost } from "../../match/hosts.ts";
 import { labelsHold } from "../../match/labels.ts";
-import type { LocalWorkload } from "../../snapshot.ts";
 import type { WholeGateway } from "../inputs/listener-sets.ts";
 import { selectsNamespace } from "../inputs/namespace-selector.ts";
 import type { RouteKind } from "../inputs/reference-grants.ts";
-import type { ProblemList, Rule, Sources } from "../inputs/sources.ts";
+import type { ProblemList, Rule } from "../inputs/rule.ts";
+import type { Sources } from "../inputs/sources.ts";
 
 export interface Listener {
   /** By whose hosts it is served, and whose TLS settings hold. */

@@ -5,7 +5,7 @@ import type { HostBook } from "../../match/hosts.ts";
 import { ROLLOUT_COUNTERS } from "../../rollout-counters.ts";
 import type { Destination, HttpRoute, Rollout } from "../../routing.ts";
 import { SLOTS_PER_BLOCK, type SlotDraft } from "../inputs/allocators.ts";
-import type { ProblemList, Rule } from "../inputs/sources.ts";
+import type { ProblemList, Rule } from "../inputs/rule.ts";
 import type { Clusters } from "../services/clusters.ts";
 import type { ServiceSource } from "../services/services.ts";
 import type { Caller } from "./backends.ts";

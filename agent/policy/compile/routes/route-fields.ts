@@ -19,12 +19,14 @@ import type {
   HeaderEdit,
   HeaderOps,
   HttpMatch,
+  HttpRoute,
   NamedMatch,
   RedirectAction,
   RetryCondition,
   RetryPolicy,
   Rewrite,
   StringMatch,
+  TcpRoute,
 } from "../../routing.ts";
 import { milliseconds } from "../services/destination-rules.ts";
 
@@ -208,3 +210,9 @@ const DERIVED = {
   FROM_PROTOCOL_DEFAULT: () => "from_protocol_default",
   FROM_REQUEST_PORT: (called) => called,
 } satisfies Record<string, (called: number) => RedirectAction["port"]>;
+
+/** Nothing is asked after a route that takes everything. */
+export function reachable<R extends HttpRoute | TcpRoute>(routes: R[]): R[] {
+  const last = routes.findIndex(({ matches }) => matches.length === 0);
+  return last < 0 ? routes : routes.slice(0, last + 1);
+}

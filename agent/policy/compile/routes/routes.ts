@@ -23,7 +23,7 @@ import type {
 } from "../../routing.ts";
 import type { PortView } from "../../snapshot.ts";
 import type { WholeVirtualService } from "../inputs/delegates.ts";
-import type { ProblemList, Rule } from "../inputs/sources.ts";
+import type { ProblemList, Rule } from "../inputs/rule.ts";
 import type { Clusters } from "../services/clusters.ts";
 import { milliseconds } from "../services/destination-rules.ts";
 import type { PortSource, ServiceSource } from "../services/services.ts";
@@ -40,6 +40,7 @@ import {
   compileRedirect,
   compileRetry,
   compileRewrite,
+  reachable,
 } from "./route-fields.ts";
 
 type VirtualService = Rule<WholeVirtualService>;
@@ -420,12 +421,6 @@ export class Routes {
 const isForNobody = (
   fault: { readonly percentage?: unknown; readonly percent?: number | undefined } | undefined,
 ): boolean => fault !== undefined && fault.percentage === undefined && fault.percent === undefined;
-
-/** Nothing is asked after a route that takes everything. */
-export function reachable<R extends HttpRoute | TcpRoute>(routes: R[]): R[] {
-  const last = routes.findIndex(({ matches }) => matches.length === 0);
-  return last < 0 ? routes : routes.slice(0, last + 1);
-}
 
 type DestinationOf = {
   readonly destination: DestinationSpec;

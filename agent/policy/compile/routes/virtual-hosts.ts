@@ -1,7 +1,7 @@
 // Virtual hosts of a gateway's port, while the rules for them are gathered from several Gateways and VirtualServices.
 import type { VirtualHost } from "../../gateway-ports.ts";
 import type { HttpRoute } from "../../routing.ts";
-import { reachable } from "./routes.ts";
+import { reachable } from "./route-fields.ts";
 
 interface Draft {
   readonly routes: HttpRoute[];

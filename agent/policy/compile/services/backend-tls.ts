@@ -4,7 +4,8 @@ import type { ListenersSpec } from "../../../api/gateway-api/gateway-api.ts";
 import type { ClientTls } from "../../clusters.ts";
 import type { HostBook } from "../../match/hosts.ts";
 import type { ReferenceGrants } from "../inputs/reference-grants.ts";
-import type { ProblemList, Rule, Sources } from "../inputs/sources.ts";
+import type { ProblemList, Rule } from "../inputs/rule.ts";
+import type { Sources } from "../inputs/sources.ts";
 import { isCertificateAllowed } from "../routes/listener-tls.ts";
 import type { PortSource, ServiceSource } from "./services.ts";
 

@@ -1,7 +1,8 @@
 // Clusters and endpoints of a snapshot, made when a route first asks for them and shared from then on.
 
+import { MESH_PORT } from "../../../api/schema/constants.ts";
 import { spiffeIdOf } from "../../../api/schema/spiffe.ts";
-import { MESH_PORT, writeServerName } from "../../../api/session/mesh-wire.ts";
+import { writeServerName } from "../../../api/session/mesh-wire.ts";
 import { readPlace } from "../../../base/net/listen-address.ts";
 import {
   ADDRESSES_PER_NAME_MAX,
@@ -17,7 +18,7 @@ import { namespaceOf } from "../../match/exported.ts";
 import type { Labels } from "../../match/labels.ts";
 import { labelsHold } from "../../match/labels.ts";
 import type { SlotDraft } from "../inputs/allocators.ts";
-import type { ProblemList } from "../inputs/sources.ts";
+import type { ProblemList } from "../inputs/rule.ts";
 import type { BackendTls, BackendTlsPolicies, GatewayClient } from "./backend-tls.ts";
 import type { DestinationRules, MergedRule } from "./destination-rules.ts";
 import { TUNNEL_LABEL, takesTunnels, uselessTunnel } from "./hbone-endpoints.ts";

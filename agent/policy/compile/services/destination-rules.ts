@@ -9,7 +9,8 @@ import { isExportedTo, namespaceOf } from "../../match/exported.ts";
 import { type HostBook, wildcardHolds } from "../../match/hosts.ts";
 import type { Labels } from "../../match/labels.ts";
 import { labelsHold } from "../../match/labels.ts";
-import type { DestinationRule, ProblemList } from "../inputs/sources.ts";
+import type { ProblemList } from "../inputs/rule.ts";
+import type { DestinationRule } from "../inputs/sources.ts";
 
 export type Subset = NonNullable<DestinationRuleSpec["subsets"]>[number];
 

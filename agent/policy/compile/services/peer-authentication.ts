@@ -1,10 +1,10 @@
 // Which PeerAuthentication holds where: a workload's own, else its namespace's, else the root namespace's; PERMISSIVE if none.
 // https://istio.io/latest/docs/reference/config/security/peer_authentication/
 import type { PeerAuthenticationSpec } from "../../../api/security/security.ts";
+import type { InboundPort, MtlsSource } from "../../local-workload.ts";
 import type { Labels } from "../../match/labels.ts";
 import { labelsHold } from "../../match/labels.ts";
-import type { InboundPort, MtlsSource } from "../../snapshot.ts";
-import type { ProblemList, Rule } from "../inputs/sources.ts";
+import type { ProblemList, Rule } from "../inputs/rule.ts";
 
 export type MtlsMode = InboundPort["mtls"];
 type Policy = Rule<PeerAuthenticationSpec>;

@@ -9,14 +9,15 @@ import type {
   CatalogService,
   EndpointPort,
 } from "../../../api/session/session.ts";
+import type { Protocol } from "../../local-workload.ts";
 import { canonicalAddress } from "../../match/address-block.ts";
 import { isExportedTo, namespaceOf } from "../../match/exported.ts";
 import { meshHost } from "../../match/hosts.ts";
 import { labelsHold } from "../../match/labels.ts";
 import { topologyLabels } from "../../match/locality.ts";
-import type { Protocol } from "../../snapshot.ts";
 import { portProtocol } from "../inputs/port-protocol.ts";
-import type { ProblemList, Rule, Sources } from "../inputs/sources.ts";
+import type { ProblemList, Rule } from "../inputs/rule.ts";
+import type { Sources } from "../inputs/sources.ts";
 
 export interface ServiceSource {
   readonly host: string;

@@ -1,21 +1,15 @@
 // What a workload sees of the mesh: services that are exported to its namespace, and of these the ones that its Sidecar imports.
 // https://istio.io/latest/docs/reference/config/networking/sidecar/
 import type { SidecarSpec } from "../../../api/networking/sidecar.ts";
+import type { EgressListener, Sight } from "../../local-workload.ts";
 import { canonicalAddress } from "../../match/address-block.ts";
 import { isExportedTo } from "../../match/exported.ts";
 import { type HostBook, wildcardHolds } from "../../match/hosts.ts";
 import type { Labels } from "../../match/labels.ts";
 import { labelsHold } from "../../match/labels.ts";
-import {
-  type EgressListener,
-  hiddenKey,
-  type Service,
-  type ServicePort,
-  type Sight,
-  type Snapshot,
-} from "../../snapshot.ts";
+import { hiddenKey, type Service, type ServicePort, type Snapshot } from "../../snapshot.ts";
 import { portProtocol } from "../inputs/port-protocol.ts";
-import type { ProblemList, Rule } from "../inputs/sources.ts";
+import type { ProblemList, Rule } from "../inputs/rule.ts";
 import { type ServiceSource, sourceFor } from "./services.ts";
 
 type Sidecar = Rule<SidecarSpec>;

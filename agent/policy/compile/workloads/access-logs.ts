@@ -16,7 +16,7 @@ import {
 } from "../../../api/telemetry/log-providers.ts";
 import type { TelemetrySpec } from "../../../api/telemetry/telemetry.ts";
 import type { AccessRule, LogDestination, Side, Telemetry } from "../../telemetry.ts";
-import type { Rule } from "../inputs/sources.ts";
+import type { Rule } from "../inputs/rule.ts";
 import { matchesSide, type TelemetryProviders } from "./telemetry-providers.ts";
 
 /** Istio's built-in provider: standard output. */

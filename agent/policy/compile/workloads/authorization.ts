@@ -17,7 +17,7 @@ import type {
 } from "../../authorization-rules.ts";
 import { AUTHORITY } from "../../authz/clauses.ts";
 import { comparedHost } from "../../match/hosts.ts";
-import type { Rule } from "../inputs/sources.ts";
+import type { Rule } from "../inputs/rule.ts";
 import type { Authorities } from "./ext-authz.ts";
 import { type Governed, reachOf } from "./policy-targets.ts";
 

@@ -1,11 +1,11 @@
 // The ConcurrencyLimit of a workload. One holds: its namespace's before the root namespace's, and of those one that selects before one that does not.
 import type { ConcurrencyLimitSpec } from "../../../api/ironmesh/concurrency-limit.ts";
 import { parseDuration } from "../../../api/schema/duration.ts";
+import type { ConcurrencyLimit } from "../../local-workload.ts";
 import type { Labels } from "../../match/labels.ts";
 import { labelsHold } from "../../match/labels.ts";
-import type { ConcurrencyLimit } from "../../snapshot.ts";
 import type { SlotDraft } from "../inputs/allocators.ts";
-import type { ProblemList, Rule } from "../inputs/sources.ts";
+import type { ProblemList, Rule } from "../inputs/rule.ts";
 import { principals } from "./authorization.ts";
 
 /** Callers are counted in so many places: two come to the same one by chance. */

@@ -4,9 +4,10 @@ import type { ExtensionProviderSpec } from "../../../api/ironmesh/mesh-config.ts
 import { parseDuration } from "../../../api/schema/duration.ts";
 import type { Authorization } from "../../authorization-rules.ts";
 import type { Authority } from "../../ext-authz-provider.ts";
+import type { InboundPort } from "../../local-workload.ts";
 import type { HostBook } from "../../match/hosts.ts";
-import type { InboundPort } from "../../snapshot.ts";
-import type { ProblemList, Sources } from "../inputs/sources.ts";
+import type { ProblemList } from "../inputs/rule.ts";
+import type { Sources } from "../inputs/sources.ts";
 import type { ServiceSource } from "../services/services.ts";
 
 const TIMEOUT_MS = 10_000;

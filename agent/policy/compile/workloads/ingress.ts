@@ -2,12 +2,12 @@
 // https://istio.io/latest/docs/reference/config/networking/sidecar/#IstioIngressListener
 import type { SidecarSpec } from "../../../api/networking/sidecar.ts";
 import { type AppPool, slotsFrom } from "../../clusters.ts";
+import type { AppPlace, InboundPort, LocalWorkload } from "../../local-workload.ts";
 import { canonicalAddress } from "../../match/address-block.ts";
-import type { AppPlace, InboundPort, LocalWorkload } from "../../snapshot.ts";
 import { termsOf } from "../gateways/gateway-servers.ts";
 import type { SlotDraft } from "../inputs/allocators.ts";
 import { portProtocol } from "../inputs/port-protocol.ts";
-import type { ProblemList, Rule } from "../inputs/sources.ts";
+import type { ProblemList, Rule } from "../inputs/rule.ts";
 import { appPoolOf } from "../services/traffic-policy.ts";
 
 type ConnectionPool = NonNullable<SidecarSpec["inboundConnectionPool"]>;

@@ -4,7 +4,7 @@ import { parseDuration } from "../../../api/schema/duration.ts";
 import type { TelemetrySpec } from "../../../api/telemetry/telemetry.ts";
 import { ISTIO_METRICS, literalOf } from "../../../api/telemetry/telemetry-metrics.ts";
 import type { MetricsOverride, MetricsProvider, Telemetry } from "../../telemetry.ts";
-import type { Rule } from "../inputs/sources.ts";
+import type { Rule } from "../inputs/rule.ts";
 import type { TelemetryProviders } from "./telemetry-providers.ts";
 
 type Entry = NonNullable<TelemetrySpec["metrics"]>[number];

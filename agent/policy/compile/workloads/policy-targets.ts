@@ -6,7 +6,8 @@ import type { ListenerClients, PolicyReach } from "../../listener-clients.ts";
 import type { Labels } from "../../match/labels.ts";
 import { labelsHold } from "../../match/labels.ts";
 import { readServerHost } from "../gateways/gateway-servers.ts";
-import type { Rule, Sources } from "../inputs/sources.ts";
+import type { Rule } from "../inputs/rule.ts";
+import type { Sources } from "../inputs/sources.ts";
 import { listenersOf, serves } from "../routes/listeners.ts";
 
 /** A service that the workload backs, with the ports its app listens on. */

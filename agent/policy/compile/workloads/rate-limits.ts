@@ -3,11 +3,11 @@
 
 import type { RateLimitSpec } from "../../../api/ironmesh/rate-limit.ts";
 import { parseDuration } from "../../../api/schema/duration.ts";
+import type { RateLimit } from "../../local-workload.ts";
 import type { Labels } from "../../match/labels.ts";
 import { labelsHold } from "../../match/labels.ts";
-import type { RateLimit } from "../../snapshot.ts";
 import type { SlotDraft } from "../inputs/allocators.ts";
-import type { ProblemList, Rule } from "../inputs/sources.ts";
+import type { ProblemList, Rule } from "../inputs/rule.ts";
 import { compileOperation } from "./authorization.ts";
 
 interface Deps {

@@ -6,7 +6,7 @@ import type {
   RequestAuthenticationSpec,
 } from "../../../api/security/request-authentication.ts";
 import { bareAudience, type KeySource, type TokenPlace, type TokenRule } from "../../jwt-rules.ts";
-import type { Rule } from "../inputs/sources.ts";
+import type { Rule } from "../inputs/rule.ts";
 import { type Governed, reachOf } from "./policy-targets.ts";
 
 /** In the order in which a token tries them: by issuer, as in Istio, then by name of the resource. */

@@ -5,7 +5,8 @@ import { parseDuration } from "../../../api/schema/duration.ts";
 import type { OtlpEndpointSpec } from "../../../api/telemetry/otlp-provider.ts";
 import type { WorkloadMode } from "../../../api/telemetry/telemetry.ts";
 import type { Collector, Side } from "../../telemetry.ts";
-import type { ProblemList, Sources } from "../inputs/sources.ts";
+import type { ProblemList } from "../inputs/rule.ts";
+import type { Sources } from "../inputs/sources.ts";
 import { findProviderPort, type ProviderMesh } from "./ext-authz.ts";
 
 const TIMEOUT_MS = 10_000;

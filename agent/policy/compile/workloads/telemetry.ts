@@ -4,7 +4,8 @@
 import type { TelemetrySpec } from "../../../api/telemetry/telemetry.ts";
 import { type Labels, labelsHold } from "../../match/labels.ts";
 import type { Telemetry } from "../../telemetry.ts";
-import type { ProblemList, Rule, Sources } from "../inputs/sources.ts";
+import type { ProblemList, Rule } from "../inputs/rule.ts";
+import type { Sources } from "../inputs/sources.ts";
 import { checkAccessLogs, compileAccessLogs } from "./access-logs.ts";
 import type { ProviderMesh } from "./ext-authz.ts";
 import { checkMetrics, compileMetrics } from "./metrics.ts";

@@ -1,7 +1,7 @@
 // `tracing` of the Telemetry resources that apply to a workload. A later entry overrides the fields that it sets, as in Istio.
 import type { TelemetrySpec, TracingSpec } from "../../../api/telemetry/telemetry.ts";
 import type { CustomTag, Side, Telemetry, Tracing } from "../../telemetry.ts";
-import type { Rule } from "../inputs/sources.ts";
+import type { Rule } from "../inputs/rule.ts";
 import { matchesSide, type TelemetryProviders } from "./telemetry-providers.ts";
 
 const PERCENT = 1;

@@ -8,19 +8,20 @@ import { readTaskPlaces } from "../../../base/task-mark.ts";
 import type { Authorization } from "../../authorization-rules.ts";
 import { asksServerName } from "../../authz/authorize.ts";
 import { asksUser } from "../../authz/clauses.ts";
-import { type HostBook, meshHost } from "../../match/hosts.ts";
-import { labelsHold } from "../../match/labels.ts";
 import {
   areContainers,
   type InboundPort,
   type LocalWorkload,
   type ProcessSelector,
   type Protocol,
-} from "../../snapshot.ts";
+} from "../../local-workload.ts";
+import { type HostBook, meshHost } from "../../match/hosts.ts";
+import { labelsHold } from "../../match/labels.ts";
 import type { PortDraft, SlotDraft } from "../inputs/allocators.ts";
 import { pathNormalizationOf } from "../inputs/mesh-config.ts";
 import { type PortProtocol, portProtocol } from "../inputs/port-protocol.ts";
-import type { ProblemList, Rule, Sources } from "../inputs/sources.ts";
+import type { ProblemList, Rule } from "../inputs/rule.ts";
+import type { Sources } from "../inputs/sources.ts";
 import type { Holding, PeerAuthentications } from "../services/peer-authentication.ts";
 import { compileAuthorization } from "./authorization.ts";
 import { compileConcurrencyLimit } from "./concurrency-limits.ts";

@@ -25,7 +25,7 @@ import {
   workload,
 } from "../../../../test/support/mesh/mesh-fixture.ts";
 import { SharedSlots } from "../../../base/slots.ts";
-import type { Protocol } from "../../../policy/snapshot.ts";
+import type { Protocol } from "../../../policy/local-workload.ts";
 import { serveHbone } from "../../inbound/hbone.ts";
 import { ALPN_HTTP } from "../../upstream/mesh-alpn.ts";
 

@@ -6,7 +6,7 @@ import { EDIT_ROOM, type Stream } from "../../../base/net/net.ts";
 import { err, ok, type Result } from "../../../base/result.ts";
 import type { SeriesTable } from "../../../observe/metrics/series.ts";
 import type { Authority } from "../../../policy/ext-authz-provider.ts";
-import type { LocalWorkload } from "../../../policy/snapshot.ts";
+import type { LocalWorkload } from "../../../policy/local-workload.ts";
 import type { Check, CheckAnswer } from "../../../protocol/ext-authz/check.ts";
 import { writeCheckRequest } from "../../../protocol/ext-authz/check-request.ts";
 import { readCheckResponse } from "../../../protocol/ext-authz/check-response.ts";

@@ -22,7 +22,7 @@ import {
 import type { DecisionAnswer } from "../../../api/session/decisions.ts";
 import type { Authorization } from "../../../policy/authorization-rules.ts";
 import { explainDecision } from "../../../policy/explain/explain-decision.ts";
-import type { LocalWorkload } from "../../../policy/snapshot.ts";
+import type { LocalWorkload } from "../../../policy/local-workload.ts";
 
 const ONLY_OTHER: Authorization = {
   deny: [],

@@ -21,8 +21,9 @@ import type { RequestAuthenticationSpec } from "../../../api/security/request-au
 import { compileMatch } from "../../../policy/compile/routes/route-fields.ts";
 import { compileTokenRules } from "../../../policy/compile/workloads/request-authentication.ts";
 import { explainDecision } from "../../../policy/explain/explain-decision.ts";
+import type { LocalWorkload } from "../../../policy/local-workload.ts";
 import type { HttpRoute } from "../../../policy/routing.ts";
-import type { LocalWorkload, Snapshot } from "../../../policy/snapshot.ts";
+import type { Snapshot } from "../../../policy/snapshot.ts";
 
 type JwtRule = NonNullable<RequestAuthenticationSpec["jwtRules"]>[number];
 const ISSUER = "https://id.example.com";

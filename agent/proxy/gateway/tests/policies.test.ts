@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { gateway, route, to } from "../../../../test/support/gateway/gateway-api-yaml.ts";
 import { EdgeWorld } from "../../../../test/support/gateway/gateway-mesh.ts";
-import type { ResourceDocument } from "../../../api/session/session.ts";
+import type { ResourceDocument } from "../../../api/schema/document.ts";
 import { answerQuestion } from "../../../policy/explain/query.ts";
 import { snapshotDirectory } from "../../../policy/explain/snapshot-directory.ts";
 

@@ -17,8 +17,8 @@ import {
   VIP,
   workload,
 } from "../../../../test/support/mesh/mesh-fixture.ts";
+import type { LocalWorkload } from "../../../policy/local-workload.ts";
 import type { ContainerNames } from "../../../policy/lookup/container-networks.ts";
-import type { LocalWorkload } from "../../../policy/snapshot.ts";
 
 const APP = { address: "10.0.0.2", port: 8080 };
 const named = workload("named", {

@@ -9,7 +9,7 @@ import {
   service,
 } from "../../../../test/support/mesh/mesh-fixture.ts";
 import type { Cluster, NameLookup } from "../../../policy/clusters.ts";
-import type { Protocol } from "../../../policy/snapshot.ts";
+import type { Protocol } from "../../../policy/local-workload.ts";
 
 const NAME = "db.example";
 const ALL: NameLookup = { takes: "all", slots: [200, 205, 210] };

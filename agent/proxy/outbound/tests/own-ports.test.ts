@@ -11,7 +11,7 @@ import {
   service,
   VIP,
 } from "../../../../test/support/mesh/mesh-fixture.ts";
-import type { Protocol } from "../../../policy/snapshot.ts";
+import type { Protocol } from "../../../policy/local-workload.ts";
 
 const rules = [{ from: [], to: [{ paths: ["/no"] }], when: [] }];
 const authorization = { deny: [{ policy: "default/no", rules }], allow: [] };

@@ -10,7 +10,7 @@ import {
   workload,
 } from "../../../../test/support/mesh/mesh-fixture.ts";
 import type { MemoryStream } from "../../../../test/support/network/memory-stream.ts";
-import type { Protocol } from "../../../policy/snapshot.ts";
+import type { Protocol } from "../../../policy/local-workload.ts";
 
 const TO = { address: VIP, port: 80 };
 

@@ -17,7 +17,7 @@ import {
   MemoryDatagrams,
 } from "../../../../test/support/network/memory-datagrams.ts";
 import type { HashBy } from "../../../policy/clusters.ts";
-import type { Protocol } from "../../../policy/snapshot.ts";
+import type { Protocol } from "../../../policy/local-workload.ts";
 import { UdpPlane } from "../../udp/udp-plane.ts";
 
 const TO = { address: VIP, port: 80 };

@@ -17,7 +17,7 @@ import {
   serverWith,
   service,
 } from "../../../../test/support/mesh/mesh-fixture.ts";
-import type { Protocol } from "../../../policy/snapshot.ts";
+import type { Protocol } from "../../../policy/local-workload.ts";
 import { CODE, FRAME, SETTING } from "../../../protocol/http2/frames/frame.ts";
 import { ALPN_HBONE } from "../mesh-alpn.ts";
 

@@ -18,7 +18,7 @@ import {
 } from "../../../../test/support/mesh/mesh-fixture.ts";
 import { HEALTH_TURN_SLOT, HOSTS_DOWN_SLOT } from "../../../base/slots.ts";
 import type { Cluster } from "../../../policy/clusters.ts";
-import type { Protocol } from "../../../policy/snapshot.ts";
+import type { Protocol } from "../../../policy/local-workload.ts";
 
 const SILENT = "10.0.0.9";
 const HEALTH = [500, 501];

@@ -1,0 +1,83 @@
+// The interface of a TLS implementation. Bun's native sockets and Deno's `node:tls` both provide it.
+import type { RawSocket } from "./tls-stream.ts";
+
+export interface RawListener {
+  stop(closeConnections: boolean): void;
+  readonly port: number;
+}
+
+/** What a socket tells, each with the socket itself first. */
+export interface RawHandlers {
+  data(socket: RawSocket, chunk: Uint8Array): void;
+  drain(socket: RawSocket): void;
+  end(socket: RawSocket): void;
+  close(socket: RawSocket, error?: { code?: string }): void;
+  /** TCP is connected, TLS not yet. */
+  open(socket: RawSocket): void;
+  handshake(socket: RawSocket, isDone: boolean, error: Error | null): void;
+}
+
+export interface ListenOptions {
+  /** A listening socket, which is the listener's from here on. */
+  readonly fd: number;
+  readonly allowHalfOpen: true;
+  readonly tls: {
+    readonly key: string;
+    readonly cert: string;
+    readonly ca: string;
+    readonly requestCert: true;
+    readonly rejectUnauthorized: false;
+    readonly minVersion: number;
+    readonly ALPNProtocols: Buffer;
+  };
+  readonly socket: RawHandlers & {
+    /** The context of tls.createSecureContext() for that name, or false to refuse. */
+    serverName(data: unknown, name: string): unknown;
+  };
+}
+
+export interface ConnectOptions {
+  readonly hostname?: string;
+  readonly port?: number;
+  /** Instead of both: a socket that connects. `open` may come before it has. */
+  readonly fd?: number;
+  readonly data: RawSocket["data"];
+  readonly allowHalfOpen: true;
+  readonly tls: {
+    readonly secureContext: unknown;
+    readonly serverName: string;
+    readonly ALPNProtocols: Buffer;
+    readonly rejectUnauthorized: false;
+  };
+  readonly socket: RawHandlers & { session(socket: RawSocket, given: Uint8Array): void };
+}
+
+/** A connection that was accepted and read by ourselves. */
+export interface AcceptOptions {
+  /** Its socket, which is the runtime's from here on. */
+  readonly fd: number;
+  readonly data: RawSocket["data"];
+  /** What its client has said so far. */
+  readonly received: Uint8Array;
+  readonly tls: {
+    readonly secureContext: unknown;
+    readonly requestCert: boolean;
+    readonly rejectUnauthorized: false;
+    readonly ALPNProtocols: Buffer;
+  };
+  readonly socket: RawHandlers;
+}
+
+export interface TlsRuntime {
+  listen(options: ListenOptions): RawListener;
+  /** Rejects when TCP does not connect. */
+  connect(options: ConnectOptions): Promise<RawSocket>;
+}
+
+export interface ContextParts {
+  /** PEM. */
+  readonly cert?: string | readonly string[] | undefined;
+  readonly key?: string | readonly string[] | undefined;
+  readonly crl?: string | readonly string[] | undefined;
+  readonly ciphers?: string | undefined;
+}

@@ -1,0 +1,62 @@
+// A resource as the compiler sees it, and the list that collects compile errors.
+import type { RolloutStatus } from "../../../api/ironmesh/rollout-status.ts";
+import type { ClosedPart } from "../../../api/session/session.ts";
+import type { Problem } from "../../../base/result.ts";
+
+export interface Rule<Spec> {
+  readonly name: string;
+  readonly namespace: string;
+  readonly labels: { readonly [name: string]: string };
+  readonly annotations?: { readonly [name: string]: string } | undefined;
+  /** `Kind namespace/name`. */
+  readonly title: string;
+  readonly spec: Spec;
+  readonly status?: RolloutStatus | undefined;
+}
+
+/** Told once each: the same rule is read again for every port and namespace it touches. */
+export class ProblemList {
+  readonly #problems = new Map<string, Problem>();
+  readonly #closed: ClosedPart[] = [];
+  #warnings = 0;
+
+  error(document: string, path: string, reason: string): void {
+    if (this.#problems.size - this.#warnings < PROBLEMS_MAX)
+      this.#problems.set(`${document} ${path} ${reason}`, {
+        document,
+        path,
+        reason,
+        severity: "error",
+      });
+  }
+
+  warn(document: string, path: string, reason: string): void {
+    const key = `${document} ${path} ${reason}`;
+    if (this.#warnings >= PROBLEMS_MAX || this.#problems.has(key)) return;
+    this.#warnings++;
+    this.#problems.set(key, { document, path, reason, severity: "warning" });
+  }
+
+  /** This version knows the document only in part, and enforces its closed form. */
+  closed(document: string, unknown: readonly string[]): void {
+    if (this.#closed.length < CLOSED_MAX) this.#closed.push({ document, unknown });
+    for (const path of unknown) this.warn(document, path, UNKNOWN_PART);
+  }
+
+  get closedParts(): readonly ClosedPart[] {
+    return this.#closed;
+  }
+
+  get all(): readonly Problem[] {
+    return [...this.#problems.values()];
+  }
+}
+
+/** Of each severity. Bounded: a mesh with one mistake in every resource must not fill the log or a reply. */
+export const PROBLEMS_MAX = 1000;
+
+/** Documents that a snapshot names as closed. */
+const CLOSED_MAX = 100;
+
+const UNKNOWN_PART =
+  "is unknown to this version, which therefore refuses more than the resource says: upgrade the agent";
