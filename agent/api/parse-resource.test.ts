@@ -73,7 +73,7 @@ test("what Istio has and we do not yet is refused by its path", () => {
     "spec.rules[0].when[0].key `experimental.envoy.filters.a[b]` is not supported yet",
   ]);
   expect(workload({ process: { mesosTask: "x" } })).toEqual([
-    "spec.process.mesosTask is not supported yet: write a TaskWorkload (docs/platforms.md)",
+    "spec.process.mesosTask is not supported yet: write a TaskWorkload (docs/tasks/platforms.md)",
   ]);
   expect(complaints(resource("telemetry.istio.io/v1", "Telemetry", { targetRefs: [] }))).toEqual([
     "spec.targetRefs is not supported yet: write the labels of the Workload as selector",

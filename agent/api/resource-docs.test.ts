@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { resourceDocs } from "./resource-docs.ts";
 
-const docs = new URL("../../docs/resources.md", import.meta.url);
+const docs = new URL("../../docs/reference/resources.md", import.meta.url);
 
-test("docs/resources.md is what the schemas say (else: npm run docs)", async () => {
+test("docs/reference/resources.md is what the schemas say (else: npm run docs)", async () => {
   expect(await Bun.file(docs).text()).toBe(resourceDocs());
 });
 

@@ -1,4 +1,4 @@
-// docs/resources.md, made from the schemas: what people read is what is checked. Written by test/docs/write-resource-docs.ts.
+// docs/reference/resources.md, made from the schemas: what people read is what is checked. Written by test/docs/write-resource-docs.ts.
 import * as z from "zod";
 import { SPEC_SCHEMAS } from "./parse-resource.ts";
 import { KIND_NAMES, KINDS, type Kind } from "./resource.ts";
@@ -63,7 +63,7 @@ const ABOUT: Readonly<Record<Kind, { readonly prose: string; readonly example?: 
   },
   Telemetry: {
     prose:
-      "What agents report about the traffic of workloads. Up to three apply, and each overrides the one before. These are the one in the root namespace `istio-system`, the one of the workload's namespace, and the one that selects it. Of several on one level the oldest applies. See docs/tracing.md.",
+      "What agents report about the traffic of workloads. Up to three apply, and each overrides the one before. These are the one in the root namespace `istio-system`, the one of the workload's namespace, and the one that selects it. Of several on one level the oldest applies. See docs/tasks/tracing.md.",
     example: "tracing.yaml",
   },
   RateLimit: {
@@ -88,7 +88,7 @@ const ABOUT: Readonly<Record<Kind, { readonly prose: string; readonly example?: 
   },
   TaskWorkload: {
     prose:
-      "Gives tasks of Mesos or Nomad an identity. The server makes a Workload for each selected task, on the host that runs it, if that host may hold the account. Of several TaskWorkloads that select a task, the oldest holds. See docs/platforms.md.",
+      "Gives tasks of Mesos or Nomad an identity. The server makes a Workload for each selected task, on the host that runs it, if that host may hold the account. Of several TaskWorkloads that select a task, the oldest holds. See docs/tasks/platforms.md.",
     example: "task-workload.yaml",
   },
   KubernetesGateway: {
@@ -189,7 +189,7 @@ function section(kind: Kind, shared: Map<string, Shape>): string {
     unrepresentable: "any",
     reused: "inline",
   }) as Shape;
-  const shown = example === undefined ? "" : ` Example: [${example}](examples/${example}).`;
+  const shown = example === undefined ? "" : ` Example: [${example}](../examples/${example}).`;
   const served = versions.map((v) => `\`${group}/${v}\``).join(", ");
   return [`## ${title}`, `${served}. ${prose}${shown}`, sheetText(read(shape, shared))].join(
     "\n\n",

@@ -20,7 +20,7 @@ import { bucketMemory } from "../resilience/keyed-buckets.ts";
 /** Shared cells: the first are the agent's own, the rest the compiler hands out. 4 MiB, touched only as used. */
 export const SLOTS = 1 << 20;
 export const SLOT_FIRST = 64;
-/** Callers that rate limits tell apart at a time, in all; see docs/reference.md. 1 MiB, touched only as used. */
+/** Callers that rate limits tell apart at a time, in all; see docs/reference/limits.md. 1 MiB, touched only as used. */
 const RATE_BUCKETS = 65_536;
 /** Of these, for callers that find the others taken by somebody who makes up keys. */
 const RATE_BUCKETS_RESERVED = RATE_BUCKETS / 8;

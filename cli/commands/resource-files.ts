@@ -42,7 +42,7 @@ export async function readValidFiles(
   if (errors > 0)
     throw new CommandFailure(
       `${errors} ${errors === 1 ? "error" : "errors"}: nothing was sent`,
-      "correct them; docs/resources.md lists every field",
+      "correct them; docs/reference/resources.md lists every field",
     );
   if (resources.length === 0)
     throw new CommandFailure(

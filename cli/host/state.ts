@@ -1,4 +1,4 @@
-// What a member keeps on disk (docs/reference.md, "Files"): who it is, whom it believes, its keys. Keys are looked at, never told.
+// What a member keeps on disk (docs/reference/files.md): who it is, whom it believes, its keys. Keys are looked at, never told.
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import {
   closeSync,

@@ -127,7 +127,7 @@ export const addServerOptions = (command: Command): Command =>
     .option("--consul-ca-file <file>", "PEM roots that vouch for an https Consul")
     .option(
       "--sources <file>",
-      "YAML file of platforms to follow: Mesos, Nomad, Kubernetes, Consul, files (docs/platforms.md)",
+      "YAML file of platforms to follow: Mesos, Nomad, Kubernetes, Consul, files (docs/tasks/platforms.md)",
     )
     .addOption(
       new Option("--log-level <level>").choices(["error", "warn", "info", "debug"]).default("info"),

@@ -112,7 +112,7 @@ export function statTable({ nodes, edges }: GraphView, colours?: HealthColours):
       colours,
       called.map(({ health }) => health),
     ),
-    empty: "no service is declared yet: apply a Workload (docs/resources.md)",
+    empty: "no service is declared yet: apply a Workload (docs/reference/resources.md)",
   };
 }
 

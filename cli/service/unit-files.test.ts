@@ -45,7 +45,9 @@ test("the agent's log directory does not hold the exported audit log", () => {
   // systemd gives the whole directory to the agent's user, with all files in it.
   const directory = `/var/log/${/^LogsDirectory=(.*)$/m.exec(textOf("ironmesh-agent.service"))?.[1]}`;
   expect(directory).toBe(LOG_DIR);
-  expect(readFileSync("docs/operators.md", "utf8")).not.toContain(`--append-to ${directory}/`);
+  expect(readFileSync("docs/operations/operators.md", "utf8")).not.toContain(
+    `--append-to ${directory}/`,
+  );
 });
 
 test("a package's files lie under /usr/lib, start its own executable and change nothing of a host that has not joined", () => {

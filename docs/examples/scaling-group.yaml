@@ -1,4 +1,4 @@
-# Every host with the label role=web serves `web`, as soon as its app is ready. See docs/scaling-groups.md.
+# Every host with the label role=web serves `web`, as soon as its app is ready. See docs/tasks/scaling-groups.md.
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata:

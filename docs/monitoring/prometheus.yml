@@ -1,4 +1,4 @@
-# Prometheus for an Ironmesh mesh: see docs/metrics.md. Replace mesh.example.com with your config server.
+# Prometheus for an Ironmesh mesh: see docs/tasks/metrics.md. Replace mesh.example.com with your config server.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

@@ -1,5 +1,5 @@
 // The resources that a writer of a namespace may create, change and delete. A kind without a rule here needs an admin.
-// Pure: Mesh calls the check with the state that it is about to change. docs/operators.md has the table.
+// Pure: Mesh calls the check with the state that it is about to change. docs/operations/operators.md has the table.
 import type { TrafficPolicySpec } from "../../agent/api/networking/destination-rule.ts";
 import { isAdmin, isRole, type Role, writerOf, writtenBy } from "../../agent/api/operator/roles.ts";
 import { isKind, type Kind, kindOf, type SpecOfKind, titleOf } from "../../agent/api/resource.ts";

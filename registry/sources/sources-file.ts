@@ -1,5 +1,5 @@
 // The file behind `meshctl server --sources`: which platforms the server follows. It is a file and no resource, because it names
-// credentials on the server's disk and addresses that the server dials. docs/platforms.md describes the fields.
+// credentials on the server's disk and addresses that the server dials. docs/tasks/platforms.md describes the fields.
 import * as z from "zod";
 import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
 import {

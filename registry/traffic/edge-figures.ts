@@ -123,7 +123,7 @@ function mostFrequent(
   return [...counts.values()].sort((a, b) => b.count - a.count)[0];
 }
 
-/** Envoy's response flags, as docs/troubleshooting.md explains them. */
+/** Envoy's response flags, as docs/operations/troubleshooting.md explains them. */
 const FLAGS: Readonly<Record<string, string>> = {
   NR: "no route matched",
   NC: "the route names a subset or host that does not exist",

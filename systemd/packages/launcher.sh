@@ -1,5 +1,5 @@
 #!/bin/sh
-# Ironmesh: starts the build that this host has pinned, or else the installed one (docs/upgrading.md).
+# Ironmesh: starts the build that this host has pinned, or else the installed one (docs/operations/upgrading.md).
 # The agent's user writes the pin, so only the build's name is taken from it.
 pinned=$(readlink /var/lib/ironmesh/agent/build-pinned 2>/dev/null)
 case "${pinned##*/}" in

@@ -4,7 +4,7 @@ units="ironmesh-join.service ironmesh-agent.service ironmesh-redirect.service ir
 state=/var/lib/ironmesh
 config=/etc/ironmesh/agent.conf
 libexec=/usr/libexec/ironmesh
-# While this file exists, an installation leaves the agent on the build that it runs (docs/upgrading.md).
+# While this file exists, an installation leaves the agent on the build that it runs (docs/operations/upgrading.md).
 hold=/etc/ironmesh/hold-upgrades
 # `meshctl join` writes these on members only.
 settings="/etc/sysctl.d/ironmesh-agent.conf /etc/systemd/resolved.conf.d/ironmesh.conf"

@@ -1,5 +1,5 @@
 // `npm run bench [-- --only CASE,... --rounds N --seconds N --old FILE]`: every case of the table in order, printed and, when all ran, written
-// to docs/benchmarks.md. Cases: see CASES and PARTS, and `deno`: some of them again, under that runtime (IRONMESH_DENO=$(bash .ci/deno), and its bundle).
+// to docs/development/benchmarks.md. Cases: see CASES and PARTS, and `deno`: some of them again, under that runtime (IRONMESH_DENO=$(bash .ci/deno), and its bundle).
 // FILE: an executable from before, which `idle`, `hop`, `pair`, `young` and `rates` compare with. On 2 cores `idle` takes 80 s, `young` 45 s, and
 // `rates` 4 minutes; with FILE 80 s, 3 and 5 minutes. On 4 cores `young` and `rates` take twice as long.
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
@@ -144,7 +144,7 @@ try {
   const denoRows = names.includes(DENO) ? await underDeno(lab) : [];
   const text = page(rows, pace, { rows: denoRows, pace: DENO_PACE });
   if (values.only === undefined) {
-    const file = fileURLToPath(new URL("../../docs/benchmarks.md", import.meta.url));
+    const file = fileURLToPath(new URL("../../docs/development/benchmarks.md", import.meta.url));
     writeFileSync(file, text + controlSectionOf(readFileSync(file, "utf8")));
   } else
     console.log(

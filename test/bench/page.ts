@@ -1,4 +1,4 @@
-// docs/benchmarks.md: the figures, what they are figures of, and why what is missed is missed.
+// docs/development/benchmarks.md: the figures, what they are figures of, and why what is missed is missed.
 import { execFileSync } from "node:child_process";
 import { loadavg } from "node:os";
 import type { Pace } from "./cases/load-cases.ts";

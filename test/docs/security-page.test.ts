@@ -3,8 +3,8 @@ import { existsSync, readFileSync } from "node:fs";
 
 const ROOT = new URL("../../", import.meta.url).pathname;
 
-test("every test that docs/security.md names exists, and says those words", () => {
-  const page = readFileSync(`${ROOT}docs/security.md`, "utf8");
+test("every test that docs/reference/security-guarantees.md names exists, and says those words", () => {
+  const page = readFileSync(`${ROOT}docs/reference/security-guarantees.md`, "utf8");
   const rows = page
     .slice(page.indexOf("| who |"))
     .split("\n")

@@ -23,7 +23,7 @@ try {
   const { status } = spawnSync(process.execPath, ["test", ...files], { env, stdio: "inherit" });
   if (status !== 0) throw new Error("the browser tests failed, so docs/ keeps its pictures");
   for (const [shown, taken] of Object.values(PICTURES).flatMap((some) => Object.entries(some)))
-    copyFileSync(join(directory, `${taken}.png`), `docs/${shown}.png`);
+    copyFileSync(join(directory, `${taken}.png`), `docs/images/${shown}.png`);
 } finally {
   rmSync(directory, { recursive: true });
 }

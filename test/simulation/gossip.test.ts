@@ -1,5 +1,5 @@
 // Seeded pools of gossiping members on virtual time. SEED, GOSSIP_SEEDS, GOSSIP_MEMBERS and GOSSIP_LARGE_SEEDS choose others; all 100
-// large ones take an hour of one core (docs/test-status.md says when they were last run).
+// large ones take an hour of one core (docs/development/test-status.md says when they were last run).
 import { expect, test } from "bun:test";
 import { writeLetter } from "../../agent/membership/codec.ts";
 import { type PoolConfig, type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";

@@ -61,7 +61,7 @@ function tamper(path: string): void {
   writeFileSync(at(path), bytes);
 }
 
-/** With the source that docs/installing.md shows. */
+/** With the source that docs/operations/installing.md shows. */
 function apt(repository: string, then: string, architecture = "amd64"): Promise<Finished> {
   const root = mkdtempSync(at("apt-"));
   for (const part of [

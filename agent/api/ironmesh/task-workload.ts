@@ -1,5 +1,5 @@
 // ironmesh.dev TaskWorkload: an operator's rule that gives tasks of Mesos or Nomad an identity. The server turns each selected task
-// into a Workload on its host (registry/model/task-members.ts). See docs/platforms.md.
+// into a Workload on its host (registry/model/task-members.ts). See docs/tasks/platforms.md.
 import type * as z from "zod";
 import { portProtocolName } from "../schema/port-protocol.ts";
 import { across, dnsLabel, fields, labels, list, nonEmpty } from "../schema/schema-parts.ts";

@@ -40,14 +40,14 @@ const processes = fields(
       .max(CGROUPS_MAX)
       .optional()
       .describe(
-        "cgroups they run in, as paths below /sys/fs/cgroup. The deepest cgroup decides, and before any user. With cgroups v1 each needs a `net_cls.classid` of its own. See docs/platforms.md.",
+        "cgroups they run in, as paths below /sys/fs/cgroup. The deepest cgroup decides, and before any user. With cgroups v1 each needs a `net_cls.classid` of its own. See docs/tasks/platforms.md.",
       ),
     container: z
       .string()
       .regex(/^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,127}$/, "must be a container's name")
       .optional()
       .describe(
-        "They are a container: its name in Docker or podman (`docker run --name`). See docs/containers.md.",
+        "They are a container: its name in Docker or podman (`docker run --name`). See docs/tasks/containers.md.",
       ),
     agent: z
       .literal(true)
@@ -64,14 +64,14 @@ const processes = fields(
     network: cidr
       .optional()
       .describe(
-        "They are containers: the range of a network that is theirs alone (`172.18.0.0/16`), or one container's address (`172.17.0.5`, from `docker run --ip`). The narrowest range that holds a container decides, unless a Workload names it. See docs/containers.md.",
+        "They are containers: the range of a network that is theirs alone (`172.18.0.0/16`), or one container's address (`172.17.0.5`, from `docker run --ip`). The narrowest range that holds a container decides, unless a Workload names it. See docs/tasks/containers.md.",
       ),
   },
   {
     notYet: {
       systemdUnit:
         "a unit's cgroup is new after each restart, so nothing can hold on to it; write the unit's `user`, or `slice`",
-      mesosTask: "write a TaskWorkload (docs/platforms.md)",
+      mesosTask: "write a TaskWorkload (docs/tasks/platforms.md)",
     },
   },
 ).check(
@@ -132,7 +132,7 @@ export const workloadSpec = fields({
   })
     .optional()
     .describe(
-      "It also runs on every host with these labels, including hosts that join later. Operators set host labels, in a join token or with `meshctl host set`. See docs/scaling-groups.md.",
+      "It also runs on every host with these labels, including hosts that join later. Operators set host labels, in a join token or with `meshctl host set`. See docs/tasks/scaling-groups.md.",
     ),
   serviceAccount: dnsLabel.describe(
     "Who it is: its identity is spiffe://TRUST_DOMAIN/ns/NAMESPACE/sa/SERVICE_ACCOUNT. The hosts must be granted it (`meshctl grant`).",
@@ -180,7 +180,7 @@ export const workloadSpec = fields({
     )
     .optional()
     .describe(
-      "For a gateway between networks: where hosts of other networks reach it, if not at the address of its one host, as behind NAT. See docs/gateways.md, Two sites.",
+      "For a gateway between networks: where hosts of other networks reach it, if not at the address of its one host, as behind NAT. See docs/tasks/gateways.md, Two sites.",
     ),
   weight: atLeast(1)
     .optional()

@@ -36,7 +36,7 @@ export const gatewayTls = fields({
     ])
     .optional()
     .describe(
-      "SIMPLE: the agent ends the client's TLS. MUTUAL: clients must show a certificate. OPTIONAL_MUTUAL: they may. The app learns of it in `x-forwarded-client-cert`. PASSTHROUGH, the default: what the client says goes on unread, by the `tls` rules of VirtualServices. ISTIO_MUTUAL: for callers within the mesh, whose agents come by its own mTLS. AUTO_PASSTHROUGH: for agents of other networks, whose mTLS goes on unread to the host that it is for (docs/gateways.md, Two sites).",
+      "SIMPLE: the agent ends the client's TLS. MUTUAL: clients must show a certificate. OPTIONAL_MUTUAL: they may. The app learns of it in `x-forwarded-client-cert`. PASSTHROUGH, the default: what the client says goes on unread, by the `tls` rules of VirtualServices. ISTIO_MUTUAL: for callers within the mesh, whose agents come by its own mTLS. AUTO_PASSTHROUGH: for agents of other networks, whose mTLS goes on unread to the host that it is for (docs/tasks/gateways.md, Two sites).",
     ),
   credentialName: credential
     .optional()

@@ -51,7 +51,7 @@ export const workloadEntryFields = {
   network: nonEmpty
     .optional()
     .describe(
-      "Label `topology.istio.io/network`, by which `failoverPriority` may tell endpoints apart. Where that network has gateways, hosts of other networks reach it by mTLS through those alone, so never a machine without an agent (docs/gateways.md, Two sites).",
+      "Label `topology.istio.io/network`, by which `failoverPriority` may tell endpoints apart. Where that network has gateways, hosts of other networks reach it by mTLS through those alone, so never a machine without an agent (docs/tasks/gateways.md, Two sites).",
     ),
   serviceAccount: dnsLabel
     .optional()

@@ -1,5 +1,5 @@
 // What sources (Consul, Mesos, Nomad, Kubernetes, files) report, as the server stores it. Each source owns its part. The store keeps
-// every part, so traffic does not change while a source is away. See docs/platforms.md.
+// every part, so traffic does not change while a source is away. See docs/tasks/platforms.md.
 import type { TaskPlaces } from "../../base/task-mark.ts";
 
 type Labels = { readonly [name: string]: string };

@@ -1,4 +1,4 @@
-// Roles of operators. Every role reads the whole mesh. docs/operators.md says what each role may change.
+// Roles of operators. Every role reads the whole mesh. docs/operations/operators.md says what each role may change.
 import { ROOT_NAMESPACE } from "../resource.ts";
 import { SYSTEM_NAMESPACE } from "../schema/spiffe.ts";
 

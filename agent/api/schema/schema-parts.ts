@@ -12,7 +12,7 @@ export const LIST_LENGTH_MAX = 4096;
 export type Strict<S extends z.ZodRawShape> = z.ZodObject<S, z.core.$strict>;
 
 export interface AboutFields {
-  /** Name of the shape in docs/resources.md, where it is used in several places. */
+  /** Name of the shape in docs/reference/resources.md, where it is used in several places. */
   readonly named?: string;
   /** Fields Istio has and we do not, each with what to do instead (may be empty). */
   readonly notYet?: Readonly<Record<string, string>>;

@@ -28,8 +28,8 @@ function matchesOf(expression: string): string {
     .join(" ");
 }
 
-test("each filter in docs/logs.md matches the calls that it promises, in a default mesh", () => {
-  const page = readFileSync(`${import.meta.dir}/../../../docs/logs.md`, "utf8");
+test("each filter in docs/tasks/logs.md matches the calls that it promises, in a default mesh", () => {
+  const page = readFileSync(`${import.meta.dir}/../../../docs/tasks/logs.md`, "utf8");
   const table = /^\| to log \|.*?\n\n/ms.exec(page)?.[0] ?? "";
   const rows = [...table.matchAll(/^\| (.+?) \| `(.+)` \|$/gm)];
   expect(

@@ -87,7 +87,7 @@ export const meshLogFields = {
     .string()
     .optional()
     .describe(
-      "For `accessLogFile` and the provider `envoy`: a line with [operators](logs.md#formats), or with encoding JSON an object of such texts. Default: Istio's.",
+      "For `accessLogFile` and the provider `envoy`: a line with [operators](../tasks/logs.md#formats), or with encoding JSON an object of such texts. Default: Istio's.",
     ),
   accessLogEncoding: z.enum(["TEXT", "JSON"]).optional().describe("Default TEXT."),
 };
@@ -104,7 +104,9 @@ const formatFields = {
     .min(1)
     .check(formatCheck((text) => checkedFormat(String(text))))
     .optional()
-    .describe("One line with [Envoy's operators](logs.md#formats). Default: Istio's format."),
+    .describe(
+      "One line with [Envoy's operators](../tasks/logs.md#formats). Default: Istio's format.",
+    ),
   labels: z
     .record(z.string(), z.unknown())
     .check(formatCheck((labels) => checkedFormat(undefined, labels)))

@@ -124,7 +124,7 @@ const accessLogging = fields({
           if (!filter.ok) report(filter.error);
         }),
       )
-      .describe("In [a subset of CEL](logs.md#filters), such as `response.code >= 500`."),
+      .describe("In [a subset of CEL](../tasks/logs.md#filters), such as `response.code >= 500`."),
   })
     .optional()
     .describe("Logs only the calls that match. Default: all."),
@@ -142,7 +142,7 @@ export const telemetrySpec = fields(
     metrics: list(metricsEntry(providerRefs.max(4), workloadMode))
       .max(16)
       .optional()
-      .describe("Where traffic metrics go, and which of them. See docs/metrics.md."),
+      .describe("Where traffic metrics go, and which of them. See docs/tasks/metrics.md."),
     tracing: list(tracing)
       .max(16)
       .optional()

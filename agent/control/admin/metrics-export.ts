@@ -42,7 +42,7 @@ export interface MetricsExportDeps extends Pick<MetricsPusherDeps, "send"> {
 
 const OVERFLOW: Trouble = {
   found: 'the table of metric series is full: new series lose labels and get overflow="true"',
-  next: "idle series are freed within two hours, and `meshctl upgrade` frees all at once; see docs/metrics.md#cardinality",
+  next: "idle series are freed within two hours, and `meshctl upgrade` frees all at once; see docs/tasks/metrics.md#cardinality",
 };
 
 /** Sweeps begin when a table is half full. Until then a rare series keeps its count, and the agent needs no timer. */

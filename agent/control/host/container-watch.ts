@@ -100,7 +100,7 @@ export class ContainerWatch {
     if (this.#code !== undefined)
       return {
         found: `${found}: the agent cannot ask for names (ironmesh-containers.socket: ${this.#code})`,
-        next: "systemctl enable --now ironmesh-containers.socket # where it is not installed: docs/containers.md",
+        next: "systemctl enable --now ironmesh-containers.socket # where it is not installed: docs/tasks/containers.md",
       };
     if (this.#told?.runtimes.length !== 0) return undefined;
     return {

@@ -27,7 +27,7 @@ export class OutputCerts {
     this.#wanted = wanted;
     const words = {
       found: `cannot write the certificate of ${wanted.account} to ${wanted.directory}`,
-      next: "see docs/metrics.md#scraping-by-mtls",
+      next: "see docs/tasks/metrics.md#scraping-by-mtls",
     };
     this.#task = new RetriedTask(words, () => this.#write(), deps);
   }

@@ -54,4 +54,4 @@ const HELP: { readonly [name: string]: string } = {
 };
 
 /** An old process of another build may report a name that this build lacks. */
-export const helpOf = (name: string): string => HELP[name] ?? "See docs/observing.md.";
+export const helpOf = (name: string): string => HELP[name] ?? "See docs/reference/metrics.md.";

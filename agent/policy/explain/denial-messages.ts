@@ -26,7 +26,7 @@ export function refusalText(word: string): Words {
         reason: `the token of its end user is no valid JWT: ${word}`,
         next: "does the client send an opaque token, or one of another kind? it must be a signed JWT (RFC 7519)",
       }
-    : { reason: `it was refused: ${word}`, next: "see docs/troubleshooting.md" };
+    : { reason: `it was refused: ${word}`, next: "see docs/operations/troubleshooting.md" };
 }
 
 /** By the words of `ironmesh_connections_refused_total` and `ironmesh_mesh_refused_total`. */
@@ -252,7 +252,7 @@ const REFUSALS: ReadonlyMap<string, Words> = new Map([
     {
       reason:
         "a peer of HBONE named no server, and the workloads of this host have more identities than one: none could be shown to it",
-      next: "let it send the server name of the workload's port as SNI (docs/traffic.md, HBONE), or give the workload a host, or an account, of its own",
+      next: "let it send the server name of the workload's port as SNI (docs/tasks/traffic.md, HBONE), or give the workload a host, or an account, of its own",
     },
   ],
   [
@@ -266,7 +266,7 @@ const REFUSALS: ReadonlyMap<string, Words> = new Map([
     "another_identity",
     {
       reason: "a peer of HBONE asked, speaking with one workload, for the port of another",
-      next: "dial that one by a connection of its own, with its server name as SNI (docs/traffic.md, HBONE)",
+      next: "dial that one by a connection of its own, with its server name as SNI (docs/tasks/traffic.md, HBONE)",
     },
   ],
   [
@@ -295,7 +295,7 @@ const REFUSALS: ReadonlyMap<string, Words> = new Map([
     {
       reason:
         "a listener of the agent itself was dialled: a loop, or an attempt to borrow a workload's identity",
-      next: "dial the service by its name; the agent's own ports (docs/reference.md) serve redirected connections only",
+      next: "dial the service by its name; the agent's own ports (docs/operations/ports.md) serve redirected connections only",
     },
   ],
 ]);

@@ -1,4 +1,4 @@
-// Every limit and timeout of the data path, with its default. docs/reference.md lists them for operators.
+// Every limit and timeout of the data path, with its default. docs/reference/limits.md lists them for operators.
 import { HEAD_LIMITS } from "../../protocol/http1/head.ts";
 
 /** What one agent may add to a head. More than any tail we make: identity, ids and the header operations of one route. */

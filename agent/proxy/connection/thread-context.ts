@@ -125,7 +125,7 @@ export class ThreadContext {
       caller,
       connections: held,
       limit: this.config.connectionsMax,
-      next: "see docs/troubleshooting.md: connection limit reached",
+      next: "see docs/operations/troubleshooting.md: connection limit reached",
     });
   }
 

@@ -183,7 +183,7 @@ export class OtlpQueue {
     this.#warnedMs = nowMs;
     this.#deps.log.warn(message, {
       ...this.#labels,
-      next: "see docs/tracing.md: No traces arrive",
+      next: "see docs/tasks/tracing.md: No traces arrive",
     });
   }
 }

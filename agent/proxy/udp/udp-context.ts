@@ -4,7 +4,7 @@ import type { Counter } from "../../observe/metrics/series.ts";
 import type { Share } from "../connection/caller-shares.ts";
 import type { Plane } from "../context/proxy-context.ts";
 
-/** docs/reference.md names them. */
+/** docs/reference/limits.md names them. */
 export interface UdpBounds {
   /** A flow without a datagram in either direction ends after this. Default 60,000, as Envoy's udp_proxy. */
   readonly flowIdleMs: number;

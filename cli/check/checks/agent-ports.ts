@@ -1,4 +1,4 @@
-// Where an agent with these options listens; see docs/reference.md, "Ports".
+// Where an agent with these options listens; see docs/operations/ports.md.
 import { GOSSIP_PORT } from "../../../agent/api/session/gossip.ts";
 import { MESH_PORT } from "../../../agent/api/session/mesh-wire.ts";
 import { agentOf, type Facts, filesOf } from "../facts.ts";

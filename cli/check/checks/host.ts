@@ -6,7 +6,7 @@ import { agentOf } from "../facts.ts";
 
 const { ok, warning, error } = tellerOf("host");
 
-/** An agent with one thread a core takes 60 to 130 MB under load (docs/benchmarks.md). */
+/** An agent with one thread a core takes 60 to 130 MB under load (docs/development/benchmarks.md). */
 export const MEMORY_MIN_BYTES = 268_435_456;
 /** Sources, compiled tables, drafts of both. */
 export const DISK_MIN_BYTES = 67_108_864;

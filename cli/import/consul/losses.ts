@@ -88,7 +88,7 @@ const ADVICE: Readonly<Record<string, Advice>> = {
   AccessLogs: [
     "differs",
     "access logs are not imported",
-    "write accessLogFile into the MeshConfig (docs/logs.md)",
+    "write accessLogFile into the MeshConfig (docs/tasks/logs.md)",
   ],
   IdleTimeout: [
     "differs",
@@ -128,7 +128,7 @@ export const adviceFor = (name: string): Advice =>
   BY_KEY.get(fieldKey(name)) ?? [
     "differs",
     "the import does not know this field",
-    "check its spelling, and look for its counterpart in docs/resources.md",
+    "check its spelling, and look for its counterpart in docs/reference/resources.md",
   ];
 
 /** Most harmful first, then by entry and path; each once. */

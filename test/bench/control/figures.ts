@@ -1,4 +1,4 @@
-// The figures of `npm run bench:control`, their table, and their section of docs/benchmarks.md.
+// The figures of `npm run bench:control`, their table, and their section of docs/development/benchmarks.md.
 import { markdownTable } from "../table.ts";
 
 /** Lower is better. `must` and `goal` bound `now`, or with `isRatio` its share of `before`. */

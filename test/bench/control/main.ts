@@ -29,7 +29,7 @@ const TITLES = {
 } as const;
 type Case = keyof typeof TITLES;
 const CASES = Object.keys(TITLES) as Case[];
-const PAGE = "docs/benchmarks.md";
+const PAGE = "docs/development/benchmarks.md";
 const USAGE = `npm run bench:control -- [OPTION]...
   --only CASE,...         of ${CASES.join(", ")}; default: all but traffic
   --agents N              default 1000, at least ${TEAMS}; a host has room for 99 services, and each runs on two

@@ -1,4 +1,4 @@
-// What a peer may not make grow or last: RFC 9112 2.2, 3, 5 and RFC 9110 5.4 leave the limits to the server; docs/reference.md names ours.
+// What a peer may not make grow or last: RFC 9112 2.2, 3, 5 and RFC 9110 5.4 leave the limits to the server; docs/reference/limits.md names ours.
 import { describe, expect, test } from "bun:test";
 import { answering, app, ask } from "../../support/http/http-conversation.ts";
 import {

@@ -81,7 +81,7 @@ for (const backend of can ? ["iptables", "nft"] : [])
     beforeAll(async () => {
       mesh = await Mesh.up([], ["--redirect", backend], [], undefined, async (hosts) => {
         container = await addContainer(hosts, "a");
-        // With it, mesh names do not resolve in containers where the redirect is made by iptables (docs/containers.md).
+        // With it, mesh names do not resolve in containers where the redirect is made by iptables (docs/tasks/containers.md).
         const filter = "net.bridge.bridge-nf-call-iptables=0";
         if (backend === "iptables")
           await hosts.run("a", ["sysctl", "-qew", filter], { uid: 0, capabilities: ["net_admin"] });

@@ -134,7 +134,9 @@ suite("Kubernetes services", () => {
       ClusterRole: "/apis/rbac.authorization.k8s.io/v1/clusterroles",
       RoleBinding: "/apis/rbac.authorization.k8s.io/v1/namespaces/orders/rolebindings",
     };
-    for (const document of parseAllDocuments(readFileSync("docs/kubernetes-source.yaml", "utf8")))
+    for (const document of parseAllDocuments(
+      readFileSync("docs/tasks/kubernetes-source.yaml", "utf8"),
+    ))
       await ask("POST", places[String(document.get("kind"))] ?? "", document.toJS());
     const made = await ask("POST", `${places["ServiceAccount"]}/ironmesh/token`, { spec: {} });
     files.write("token", JSON.parse(made).status.token);

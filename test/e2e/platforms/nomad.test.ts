@@ -35,7 +35,7 @@ client {
 }
 consul { auto_advertise = false server_auto_join = false client_auto_join = false }
 plugin "raw_exec" { config { enabled = true } }`;
-/** As docs/platforms.md has it. */
+/** As docs/tasks/platforms.md has it. */
 const POLICY = 'namespace "default" { capabilities = ["read-job"] }\nnode { policy = "read" }';
 
 /** Nomad's client checks as its host. */

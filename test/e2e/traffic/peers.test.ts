@@ -12,7 +12,7 @@ setDefaultTimeout(180_000);
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("peers"));
 
-/** Silence on an undeclared port before it is carried as opaque: docs/reference.md. */
+/** Silence on an undeclared port before it is carried as opaque: docs/reference/limits.md. */
 const DETECT_MS = 1_000;
 
 let on: PeerMesh;

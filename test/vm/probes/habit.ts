@@ -58,7 +58,7 @@ const recipe = (
   disabled: run.flatMap(({ services }) => services).map((unit) => unit.replace(/@.*/, "")),
 });
 
-/** What docs/reference.md asks for between hosts, and towards the config server; and the company's own resolver. */
+/** What docs/operations/ports.md asks for between hosts, and towards the config server; and the company's own resolver. */
 const MESH = ["15008/tcp", "15008/udp", "15946/tcp", "15946/udp"];
 const SERVER = ["15010/tcp", "15947/tcp", "15947/udp", "53/udp"];
 

@@ -144,7 +144,7 @@ export class Outside {
     this.#warnedMs.set(name, nowMs);
     log.warn(`outside authority gives no usable answer: it ${answer.error}`, {
       authority: name,
-      next: "see docs/policies.md: External authorization",
+      next: "see docs/tasks/policies.md: External authorization",
     });
   }
 }
