@@ -1,31 +1,26 @@
 // One run of the demo on this machine: whether it may start, and that it ends with nothing left, however it ends.
-import { needsConsul, runChecks } from "./checks/run-checks.ts";
-import type { Effort } from "./checks/step.ts";
 import { rememberContexts } from "./context.ts";
 import { findConsul, NO_CONSUL } from "./lab/consul.ts";
 import { Demo, type MakeDemo } from "./lab/demo.ts";
 import { findDeno } from "./lab/deno.ts";
-import { meshctlCommand } from "./lab/executable.ts";
 import { Progress } from "./lab/progress.ts";
 import { addSystemPaths, missingRequirements } from "./lab/requirements.ts";
 import { runningDemo } from "./lab/run-directory.ts";
 import { RUN_DIRECTORY } from "./parts/layout.ts";
-import { tour } from "./tour.ts";
 
 export interface SessionOptions {
   readonly isCheck: boolean;
-  /** With isCheck: which steps. */
-  readonly steps: readonly number[];
-  /** With isCheck: how many times its limit a figure may be. */
-  readonly slack: number;
-  /** With isCheck. */
-  readonly effort: Effort;
+  /** The command that starts meshctl on this machine. */
+  readonly meshctl: readonly string[];
+  readonly needsConsul: boolean;
   /** Where the mesh's state lies. */
   readonly registry: "embedded" | "consul";
   /** What config server and agents run under. */
   readonly runtime: "bun" | "deno";
   /** What failed is left running until a signal. */
   readonly keepsFailed: boolean;
+  /** Runs the tour or the check. Resolves to the exit code. */
+  run(makeDemo: MakeDemo, progress: Progress, interrupted: Promise<void>): Promise<number>;
 }
 
 /** The check must not touch the operator's own contexts, the tour has to. */
@@ -41,9 +36,7 @@ export async function runSession(options: SessionOptions): Promise<number> {
   if (other !== undefined)
     obstacles.push(`A demo runs here already (process ${other}): end it with \`kill ${other}\`.`);
   const consul = findConsul();
-  const wantsConsul =
-    options.registry === "consul" || (options.isCheck && needsConsul(options.steps));
-  if (wantsConsul && consul === undefined) obstacles.push(NO_CONSUL);
+  if (options.needsConsul && consul === undefined) obstacles.push(NO_CONSUL);
   const deno = options.runtime === "deno" ? findDeno() : undefined;
   if (typeof deno === "string") obstacles.push(deno);
   if (obstacles.length > 0) {
@@ -59,7 +52,7 @@ export async function runSession(options: SessionOptions): Promise<number> {
   const contexts = isCheck ? { contextsFile: CHECK_CONTEXTS } : {};
   const demos: Demo[] = [];
   const makeDemo: MakeDemo = (on) => {
-    const made = new Demo(meshctlCommand(), progress, {
+    const made = new Demo(options.meshctl, progress, {
       ...contexts,
       ...(on === "consul" && consul !== undefined ? { consul } : {}),
       ...(typeof deno === "object" ? { deno } : {}),
@@ -83,12 +76,10 @@ async function untilOver(
   makeDemo: MakeDemo,
   demos: readonly Demo[],
   progress: Progress,
-  { isCheck, registry, steps, slack, effort, keepsFailed }: SessionOptions,
+  { isCheck, keepsFailed, run }: SessionOptions,
   interrupted: Promise<void>,
 ): Promise<number> {
-  const story = isCheck
-    ? runChecks(makeDemo, progress, { registry, parts: steps, slack, effort })
-    : tour(makeDemo(registry), progress, interrupted);
+  const story = run(makeDemo, progress, interrupted);
   const told = story.catch((cause: unknown) => {
     const demo = demos.at(-1);
     if (demo?.lab.isDown === true) return INTERRUPTED;

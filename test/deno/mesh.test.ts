@@ -55,11 +55,11 @@ function underDeno(runtime: string): void {
     expect(suite("start-and-stop")).toBeGreaterThanOrEqual(5);
   });
 
-  test("meshctl demo --check holds in its first five steps", () => {
+  test("the demo's check holds in its first five steps", () => {
     expect([existsSync(EXECUTABLE), existsSync(BUNDLE)]).toEqual([true, true]);
     // What is claimed of Deno is that the steps hold, not how fast it takes a change.
-    const words = ["demo", "--check", "--runtime", "deno", "--part", CHECK_STEPS, "--slack", "3"];
-    const { status, stdout, stderr } = spawnSync(EXECUTABLE, words, {
+    const words = ["test/demo/main.ts", "--runtime", "deno", "--part", CHECK_STEPS, "--slack", "3"];
+    const { status, stdout, stderr } = spawnSync(process.execPath, words, {
       encoding: "utf8",
       timeout: 300_000,
       env: { ...process.env, IRONMESH_DENO: runtime },

@@ -16,7 +16,7 @@ if (!existsSync(EXECUTABLE)) missing.push(`${EXECUTABLE} is not built: run \`npm
 if (missing.length > 0) console.error(`SKIPPED: ${missing.join(" ")}`);
 
 const run = (env: Record<string, string>, ...more: readonly string[]) =>
-  spawnSync(EXECUTABLE, ["demo", "--check", "--slack", SLACK, ...more], {
+  spawnSync(process.execPath, ["test/demo/main.ts", "--slack", SLACK, ...more], {
     encoding: "utf8",
     timeout: WITHIN_MS,
     env: { ...process.env, ...env },
@@ -24,7 +24,7 @@ const run = (env: Record<string, string>, ...more: readonly string[]) =>
 
 // The fast tier asks a real Consul in the tests of registry/.
 const story = isFull ? test.skipIf(missing.length > 0) : () => {};
-story("meshctl demo --check --part 12 holds on a real Consul, and leaves nothing behind", () => {
+story("step 12 of the demo's check holds on a real Consul, and leaves nothing behind", () => {
   const { status, stdout, stderr } = run(
     { IRONMESH_CONSUL: consulExecutable() },
     ...["--part", "12", "--consul-away", AWAY_SECONDS],

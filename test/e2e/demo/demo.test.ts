@@ -1,12 +1,13 @@
-// The product as shipped: `meshctl demo --check` from the built executable. What it claims, step by step, is the test's output.
+// The product as shipped: `npm start -- --check` from the built executable. What it claims, step by step, is the test's output.
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import { existsSync } from "node:fs";
-import { STEP_NUMBERS } from "../../../cli/demo/checks/run-checks.ts";
 import { missingRequirements } from "../../../cli/demo/lab/requirements.ts";
+import { STEP_NUMBERS } from "../../demo/checks/run-checks.ts";
 import { consulExecutable } from "../../support/server/consul.ts";
 
 const EXECUTABLE = "dist/meshctl";
+const CHECK = "test/demo/main.ts";
 const WITHIN_MS = 180_000;
 /** Figures at their limits where the machine is ours alone; it rarely is in the fast tier. */
 const SLACK = process.env["IRONMESH_TIER"] === "full" ? "1" : "3";
@@ -21,12 +22,12 @@ if (!existsSync(EXECUTABLE)) missing.push(`${EXECUTABLE} is not built: run \`npm
 if (missing.length > 0) console.error(`SKIPPED: ${missing.join(" ")}`);
 
 test.skipIf(missing.length > 0).each(PARTS.map((steps) => [steps.join(), steps] as const))(
-  "meshctl demo --check holds in steps %s within 3 minutes, and leaves nothing behind",
+  "the demo's check holds in steps %s within 3 minutes, and leaves nothing behind",
   (_, steps) => {
     const startedMs = performance.now();
     const { status, stdout, stderr } = spawnSync(
-      EXECUTABLE,
-      ["demo", "--check", "--slack", SLACK, "--part", steps.join(",")],
+      process.execPath,
+      [CHECK, "--slack", SLACK, "--part", steps.join(",")],
       {
         encoding: "utf8",
         timeout: WITHIN_MS + 20_000,
@@ -49,7 +50,7 @@ if (isFull)
     `a host that loses power ${POWER_LOSSES} times is found within 4 s each time, and no request after that fails`,
     () => {
       const times = ["--part", "6", "--power-losses", `${POWER_LOSSES}`];
-      const { status, stdout, stderr } = spawnSync(EXECUTABLE, ["demo", "--check", ...times], {
+      const { status, stdout, stderr } = spawnSync(process.execPath, [CHECK, ...times], {
         encoding: "utf8",
         timeout: 600_000,
       });

@@ -1,16 +1,11 @@
 // The demo's ground without the mesh on it: hosts, an ordinary resolver, the bookstore over plain HTTP, and a capture that can read it.
 // What the demo's check later does not find on the wire, it has been shown to be able to find.
+
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { existsSync } from "node:fs";
 import { resolve } from "node:path";
-import { Capture, isAllTlsRecords } from "../../../cli/demo/lab/capture.ts";
 import { Lab, removeLab } from "../../../cli/demo/lab/lab.ts";
-import {
-  PROGRAMS,
-  partCommand,
-  startProgram,
-  startResolver,
-} from "../../../cli/demo/lab/programs.ts";
+import { PROGRAMS, startProgram, startResolver } from "../../../cli/demo/lab/programs.ts";
 import { missingRequirements } from "../../../cli/demo/lab/requirements.ts";
 import { logPath, runningDemo, writeRunDirectory } from "../../../cli/demo/lab/run-directory.ts";
 import { run } from "../../../cli/demo/lab/shell.ts";
@@ -22,7 +17,9 @@ import {
   ORDINARY_NAME,
   UID,
 } from "../../../cli/demo/parts/layout.ts";
-import type { MeasureJob, MeasureResult } from "../../../cli/demo/parts/measure.ts";
+import { Capture, isAllTlsRecords } from "../../demo/capture.ts";
+import { helperCommand, installHelpers } from "../../demo/helpers.ts";
+import type { MeasureJob, MeasureResult } from "../../demo/parts/measure.ts";
 
 setDefaultTimeout(30_000);
 const missing = await missingRequirements();
@@ -43,6 +40,7 @@ beforeAll(async () => {
   await removeLab();
   writeRunDirectory();
   await lab.up();
+  await installHelpers();
   const env = {
     DETAILS_URL: urlOf("details", 9080),
     REVIEWS_URL: urlOf("reviews-v3", 9080),
@@ -54,7 +52,7 @@ beforeAll(async () => {
 afterAll(() => (isOurs ? lab.down() : undefined));
 
 async function measure(host: string, uid: number, job: MeasureJob): Promise<MeasureResult> {
-  const finished = await lab.run(namespaceOf(hostNamed(host)), partCommand(lab, "measure", job), {
+  const finished = await lab.run(namespaceOf(hostNamed(host)), helperCommand("measure", job), {
     uid,
   });
   if (finished.code !== 0) throw new Error(finished.stderr);

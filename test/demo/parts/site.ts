@@ -1,6 +1,6 @@
 // A web site on a port that nobody declared: what the mesh must leave alone.
 import { createServer } from "node:http";
-import { untilTold } from "./relay.ts";
+import { untilTold } from "../../../cli/demo/parts/relay.ts";
 
 export async function serveSite(port: number): Promise<void> {
   const site = createServer((_request, response) => {

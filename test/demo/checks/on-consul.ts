@@ -1,10 +1,17 @@
 // Step 12: the story's first five steps with the mesh's state in a real Consul, and then without that Consul.
 import type { Endpoint } from "../../../agent/policy/clusters.ts";
-import { agentSnapshot, agentStatus } from "../lab/agents.ts";
-import { runConsul, untilConsulServes } from "../lab/consul.ts";
-import { examplePath } from "../lab/run-directory.ts";
-import { until } from "../lab/until.ts";
-import { addressOf, gatewayOf, HOSTS, HTTP_PORT, hostOf, UID } from "../parts/layout.ts";
+import { agentSnapshot, agentStatus } from "../../../cli/demo/lab/agents.ts";
+import { runConsul, untilConsulServes } from "../../../cli/demo/lab/consul.ts";
+import { examplePath } from "../../../cli/demo/lab/run-directory.ts";
+import { until } from "../../../cli/demo/lab/until.ts";
+import {
+  addressOf,
+  gatewayOf,
+  HOSTS,
+  HTTP_PORT,
+  hostOf,
+  UID,
+} from "../../../cli/demo/parts/layout.ts";
 import { authorization } from "./authorization.ts";
 import { applyEverywhere, canary } from "./canary.ts";
 import { membership } from "./membership.ts";

@@ -1,7 +1,7 @@
 // Asks the same question again and again, each time on a fresh connection and never twice, and says of every attempt when it began,
 // when it ended and how: what an outage is read from. Attempts do not wait for each other, so one that hangs hides nothing.
-import { failureOf, HttpConnection } from "./http-client.ts";
-import { untilTold } from "./relay.ts";
+import { failureOf, HttpConnection } from "../../../cli/demo/parts/http-client.ts";
+import { untilTold } from "../../../cli/demo/parts/relay.ts";
 
 export interface WatchConfig {
   readonly host: string;

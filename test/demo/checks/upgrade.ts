@@ -1,11 +1,11 @@
 // Step 10: every agent is upgraded in place, one after the other, while pages are asked for: a new file, a new process, and nobody
 // notices. The old processes answer what they hold and end.
 import { statSync } from "node:fs";
-import { adminSocketOf, agentStatus, isAgentReady } from "../lab/agents.ts";
-import { isRunning } from "../lab/daemon.ts";
-import { until } from "../lab/until.ts";
-import { untilWholePage } from "../lab/whole-page.ts";
-import { type DemoHost, HOSTS, hostOf, namespaceOf, UID } from "../parts/layout.ts";
+import { adminSocketOf, agentStatus, isAgentReady } from "../../../cli/demo/lab/agents.ts";
+import { isRunning } from "../../../cli/demo/lab/daemon.ts";
+import { until } from "../../../cli/demo/lab/until.ts";
+import { untilWholePage } from "../../../cli/demo/lab/whole-page.ts";
+import { type DemoHost, HOSTS, hostOf, namespaceOf, UID } from "../../../cli/demo/parts/layout.ts";
 import { type CheckContext, holds, isOnly, type Step, shown } from "./step.ts";
 import { underLoad } from "./under-load.ts";
 import { Watch } from "./watch.ts";

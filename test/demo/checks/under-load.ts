@@ -1,8 +1,8 @@
 // Some steps run while the visitor's load goes on: what they change must not cost anybody a request.
 import { createInterface } from "node:readline";
-import { startLoad } from "../lab/programs.ts";
-import { until } from "../lab/until.ts";
-import type { LoadCounts } from "../parts/load.ts";
+import { startLoad } from "../../../cli/demo/lab/programs.ts";
+import { until } from "../../../cli/demo/lab/until.ts";
+import type { LoadCounts } from "../../../cli/demo/parts/load.ts";
 import { type CheckContext, holds, shown } from "./step.ts";
 
 const RATE = 40;

@@ -1,8 +1,15 @@
 // Step 7: the config server is no part of a request. With it gone traffic, mTLS and policy go on, and an agent that is started again
 // serves what its disk holds; once it is back a change reaches everybody as fast as ever.
-import { agentSnapshot, agentStatus } from "../lab/agents.ts";
-import { until } from "../lab/until.ts";
-import { addressOf, HOSTS, HTTP_PORT, hostOf, ROUTER, UID } from "../parts/layout.ts";
+import { agentSnapshot, agentStatus } from "../../../cli/demo/lab/agents.ts";
+import { until } from "../../../cli/demo/lab/until.ts";
+import {
+  addressOf,
+  HOSTS,
+  HTTP_PORT,
+  hostOf,
+  ROUTER,
+  UID,
+} from "../../../cli/demo/parts/layout.ts";
 import { applyEverywhere } from "./canary.ts";
 import {
   type CheckContext,

@@ -1,7 +1,7 @@
 // Step 14: who has a token that the issuer signed is let in. Without one, or with a changed one, nobody is.
 
-import { YAML_SOURCES } from "../apps/yaml-sources.ts";
-import { HTTP_PORT, hostOf, UID } from "../parts/layout.ts";
+import { YAML_SOURCES } from "../../../cli/demo/apps/yaml-sources.ts";
+import { HTTP_PORT, hostOf, UID } from "../../../cli/demo/parts/layout.ts";
 import { applyEverywhere } from "./canary.ts";
 import { type CheckContext, holds, isOnly, measure, requests, type Step, shown } from "./step.ts";
 

@@ -1,10 +1,15 @@
 // Step 9: an agent dies in the middle of traffic. What it carries is back within a second, what it never carried does not notice, and
 // nothing of ours crosses the wire in plaintext while nobody encrypts it. Then one of its threads throws, and one stalls.
-import { agentSnapshot, agentStatus, harmThread, isAgentReady } from "../lab/agents.ts";
-import { Capture, type Flow } from "../lab/capture.ts";
-import { partCommand, startLoad } from "../lab/programs.ts";
-import { logPath } from "../lab/run-directory.ts";
-import { until } from "../lab/until.ts";
+
+import {
+  agentSnapshot,
+  agentStatus,
+  harmThread,
+  isAgentReady,
+} from "../../../cli/demo/lab/agents.ts";
+import { startLoad } from "../../../cli/demo/lab/programs.ts";
+import { logPath } from "../../../cli/demo/lab/run-directory.ts";
+import { until } from "../../../cli/demo/lab/until.ts";
 import {
   addressOf,
   ECHO_PORT,
@@ -14,7 +19,9 @@ import {
   namespaceOf,
   ROUTER,
   UID,
-} from "../parts/layout.ts";
+} from "../../../cli/demo/parts/layout.ts";
+import { Capture, type Flow } from "../capture.ts";
+import { helperCommand } from "../helpers.ts";
 import { squatOnPorts } from "./squatters.ts";
 import { type CheckContext, holds, isOnly, type Step, shown, within } from "./step.ts";
 import { Watch } from "./watch.ts";
@@ -68,7 +75,7 @@ async function watchUndeclared(context: CheckContext) {
 
 async function killUnderLoad(context: CheckContext): Promise<string> {
   const { demo, say } = context;
-  const site = demo.lab.spawn(namespaceOf(web), partCommand(demo.lab, "site", UNDECLARED_PORT), {
+  const site = demo.lab.spawn(namespaceOf(web), helperCommand("site", UNDECLARED_PORT), {
     uid: UID.bystander,
     log: logPath("undeclared"),
   });

@@ -2,12 +2,10 @@
 // did before there was a mesh; an agent that starts again puts it back. `meshctl leave --purge` takes files and processes
 // too, and the config server forgets the host.
 import { existsSync, statSync } from "node:fs";
-import { isPackaged } from "../../service/packaged.ts";
-import { AGENT_FILES } from "../../service/unit-files.ts";
-import { adminSocketOf, isAgentReady, stateOf } from "../lab/agents.ts";
-import { pathOf } from "../lab/requirements.ts";
-import { runOrThrow } from "../lab/shell.ts";
-import { until } from "../lab/until.ts";
+import { adminSocketOf, isAgentReady, stateOf } from "../../../cli/demo/lab/agents.ts";
+import { pathOf } from "../../../cli/demo/lab/requirements.ts";
+import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
+import { until } from "../../../cli/demo/lab/until.ts";
 import {
   addressOf,
   type DemoHost,
@@ -16,7 +14,9 @@ import {
   namespaceOf,
   ROUTER,
   UID,
-} from "../parts/layout.ts";
+} from "../../../cli/demo/parts/layout.ts";
+import { isPackaged } from "../../../cli/service/packaged.ts";
+import { AGENT_FILES } from "../../../cli/service/unit-files.ts";
 import { type CheckContext, holds, isOnly, measure, requests, type Step, shown } from "./step.ts";
 
 const TIMES = 20;

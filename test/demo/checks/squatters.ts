@@ -1,8 +1,8 @@
 // While an agent is dead another user tries to take its ports. The guard's process keeps them where the host has nft; where not, the agent's callers must
 // still never reach him.
-import { agentSnapshot, isAgentReady } from "../lab/agents.ts";
-import { partCommand } from "../lab/programs.ts";
-import { until } from "../lab/until.ts";
+
+import { agentSnapshot, isAgentReady } from "../../../cli/demo/lab/agents.ts";
+import { until } from "../../../cli/demo/lab/until.ts";
 import {
   addressOf,
   HTTP_PORT,
@@ -11,7 +11,8 @@ import {
   namespaceOf,
   ROUTER,
   UID,
-} from "../parts/layout.ts";
+} from "../../../cli/demo/parts/layout.ts";
+import { helperCommand } from "../helpers.ts";
 import type { SquatConfig, SquatResult } from "../parts/squat.ts";
 import { type CheckContext, holds, measure, requests, shown } from "./step.ts";
 
@@ -98,7 +99,7 @@ class Squatter {
     { demo: { lab } }: CheckContext,
     listen: SquatConfig["listen"],
   ): Promise<Squatter> {
-    const command = partCommand(lab, "squat", { listen } satisfies SquatConfig);
+    const command = helperCommand("squat", { listen } satisfies SquatConfig);
     const child = lab.spawn(namespaceOf(web), command, { uid: UID.stranger, stdio: "pipe" });
     let said = "";
     child.stdout?.on("data", (bytes: Buffer) => {

@@ -1,5 +1,5 @@
 // Step 4: who has no agent and so cannot prove who he is: refused under STRICT, let in under PERMISSIVE. The router is such a client.
-import { addressOf, HTTP_PORT, hostOf, ROUTER, UID } from "../parts/layout.ts";
+import { addressOf, HTTP_PORT, hostOf, ROUTER, UID } from "../../../cli/demo/parts/layout.ts";
 import type { MeasureResult } from "../parts/measure.ts";
 import { applyEverywhere } from "./canary.ts";
 import { type CheckContext, holds, isOnly, measure, requests, type Step, shown } from "./step.ts";

@@ -1,7 +1,7 @@
 // What the checks run inside a host under some user: many requests, counted, or many connections that say something and hang up.
 // Reads a JSON job, prints a JSON result.
 import { connect } from "node:net";
-import { failureOf, HttpConnection, type HttpReply } from "./http-client.ts";
+import { failureOf, HttpConnection, type HttpReply } from "../../../cli/demo/parts/http-client.ts";
 
 export type MeasureJob =
   | {

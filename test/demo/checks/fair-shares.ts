@@ -1,5 +1,5 @@
 // Step 13: an app that answers 4 requests at once, and a caller that wants 200. The others notice next to nothing.
-import { HTTP_PORT, hostOf, UID } from "../parts/layout.ts";
+import { HTTP_PORT, hostOf, UID } from "../../../cli/demo/parts/layout.ts";
 import { applyEverywhere } from "./canary.ts";
 import { type CheckContext, holds, isOnly, measure, requests, type Step, shown } from "./step.ts";
 

@@ -1,8 +1,9 @@
 // What a step of the check has to work with, and how it says that something does not hold.
-import type { Capture } from "../lab/capture.ts";
-import type { Demo } from "../lab/demo.ts";
-import { partCommand } from "../lab/programs.ts";
-import { type DemoHost, namespaceOf, type ROUTER } from "../parts/layout.ts";
+
+import type { Demo } from "../../../cli/demo/lab/demo.ts";
+import { type DemoHost, namespaceOf, type ROUTER } from "../../../cli/demo/parts/layout.ts";
+import type { Capture } from "../capture.ts";
+import { helperCommand } from "../helpers.ts";
 import type { MeasureJob, MeasureResult } from "../parts/measure.ts";
 
 /** How much some steps do; a person who waits wants less than a night's run. */
@@ -57,7 +58,7 @@ export async function measure(
   job: MeasureJob,
 ): Promise<MeasureResult> {
   const namespace = typeof where === "string" ? where : namespaceOf(where);
-  const command = partCommand(lab, "measure", job);
+  const command = helperCommand("measure", job);
   const finished = await lab.run(namespace, command, { uid, timeoutMs: 60_000 });
   if (finished.code !== 0)
     throw new Error(

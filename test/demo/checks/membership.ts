@@ -8,12 +8,18 @@ import {
   agentStatus,
   stateOf,
   tryToJoin,
-} from "../lab/agents.ts";
-import { grantOf } from "../lab/demo.ts";
-import { partCommand } from "../lab/programs.ts";
-import { until } from "../lab/until.ts";
+} from "../../../cli/demo/lab/agents.ts";
+import { grantOf } from "../../../cli/demo/lab/demo.ts";
+import { until } from "../../../cli/demo/lab/until.ts";
+import {
+  type DemoHost,
+  HOSTS,
+  hostNamed,
+  namespaceOf,
+  UID,
+} from "../../../cli/demo/parts/layout.ts";
+import { helperCommand } from "../helpers.ts";
 import type { ClaimResult } from "../parts/claim.ts";
-import { type DemoHost, HOSTS, hostNamed, namespaceOf, UID } from "../parts/layout.ts";
 import { type CheckContext, holds, type Step } from "./step.ts";
 
 export const membership: Step = {
@@ -93,7 +99,7 @@ async function foreignIdentityIsRefused({ demo, say }: CheckContext): Promise<st
   const trustDomain = (await agentSnapshot(host))?.trustDomain ?? "";
   const identity = `spiffe://${trustDomain}/ns/default/sa/productpage`;
   holds(parseSpiffeId(identity).ok, () => `${identity} is no SPIFFE ID`);
-  const command = partCommand(demo.lab, "claim", { stateDir: stateOf(host), identity });
+  const command = helperCommand("claim", { stateDir: stateOf(host), identity });
   const { code, stdout, stderr } = await demo.lab.run(namespaceOf(host), command, {
     uid: UID.agent,
   });

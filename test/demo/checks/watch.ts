@@ -1,8 +1,9 @@
 // A watch inside a host while something happens to it: what was seen, and how long nothing came.
+
 import { createInterface } from "node:readline";
-import { partCommand } from "../lab/programs.ts";
-import { until } from "../lab/until.ts";
-import { type DemoHost, namespaceOf, type ROUTER } from "../parts/layout.ts";
+import { until } from "../../../cli/demo/lab/until.ts";
+import { type DemoHost, namespaceOf, type ROUTER } from "../../../cli/demo/parts/layout.ts";
+import { helperCommand } from "../helpers.ts";
 import type { Attempt, WatchConfig } from "../parts/watch.ts";
 import type { CheckContext } from "./step.ts";
 
@@ -29,7 +30,7 @@ export class Watch {
     const authority = `${to.host.includes(":") ? `[${to.host}]` : to.host}:${to.port}`;
     const config: WatchConfig = { ...to, authority, everyMs: EVERY_MS, timeoutMs: TIMEOUT_MS };
     const namespace = typeof where === "string" ? where : namespaceOf(where);
-    const child = lab.spawn(namespace, partCommand(lab, "watch", config), { uid, stdio: "pipe" });
+    const child = lab.spawn(namespace, helperCommand("watch", config), { uid, stdio: "pipe" });
     const { stdout } = child;
     if (stdout === null) throw new Error("the watch has no output");
     const lines = createInterface({ input: stdout });

@@ -2,9 +2,17 @@
 // is frozen, its packets get out no more. Each time every other agent finds out by gossip, and nobody who asks notices.
 
 import type { MembersAnswer } from "../../../agent/api/session/gossip.ts";
-import { agentMembers } from "../lab/agents.ts";
-import { until } from "../lab/until.ts";
-import { addressOf, HOSTS, HTTP_PORT, hostNamed, hostOf, ROUTER, UID } from "../parts/layout.ts";
+import { agentMembers } from "../../../cli/demo/lab/agents.ts";
+import { until } from "../../../cli/demo/lab/until.ts";
+import {
+  addressOf,
+  HOSTS,
+  HTTP_PORT,
+  hostNamed,
+  hostOf,
+  ROUTER,
+  UID,
+} from "../../../cli/demo/parts/layout.ts";
 import {
   type CheckContext,
   holds,

@@ -1,10 +1,12 @@
-// `meshctl demo --check`: the demo's story unattended. One line a step; all of them must hold.
+// `npm start -- --check`: the demo's story unattended. One line a step; all of them must hold.
+
 import colors from "picocolors";
-import { Capture } from "../lab/capture.ts";
-import type { Demo, MakeDemo } from "../lab/demo.ts";
-import type { Progress } from "../lab/progress.ts";
-import { pathOf } from "../lab/requirements.ts";
-import { logPath } from "../lab/run-directory.ts";
+import type { Demo, MakeDemo } from "../../../cli/demo/lab/demo.ts";
+import type { Progress } from "../../../cli/demo/lab/progress.ts";
+import { pathOf } from "../../../cli/demo/lab/requirements.ts";
+import { logPath } from "../../../cli/demo/lab/run-directory.ts";
+import { Capture } from "../capture.ts";
+import { installHelpers } from "../helpers.ts";
 import { agentDeath } from "./agent-death.ts";
 import { authority } from "./authority.ts";
 import { authorization } from "./authorization.ts";
@@ -99,6 +101,7 @@ async function runSteps(demo: Demo, progress: Progress, run: Run): Promise<numbe
   let capture: Capture | undefined;
   const beganMs = progress.elapsedMs();
   const url = await demo.start(async () => {
+    await installHelpers();
     if (isCaptured) capture = await Capture.start(demo.lab, logPath("capture"));
   });
   const startedMs = progress.elapsedMs() - beganMs;

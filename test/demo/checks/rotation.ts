@@ -1,9 +1,9 @@
 // Step 8: certificates that live 15 seconds, the config server's own included, are replaced three times while pages are asked for. By
 // then the first ones have long expired: whatever still depended on one would show.
 import { connect } from "node:tls";
-import { adminSocketOf, agentCertificates } from "../lab/agents.ts";
-import { until } from "../lab/until.ts";
-import { HOSTS, namespaceOf, UID } from "../parts/layout.ts";
+import { adminSocketOf, agentCertificates } from "../../../cli/demo/lab/agents.ts";
+import { until } from "../../../cli/demo/lab/until.ts";
+import { HOSTS, namespaceOf, UID } from "../../../cli/demo/parts/layout.ts";
 import { type CheckContext, holds, type Step } from "./step.ts";
 import { underLoad } from "./under-load.ts";
 import { untilConnected } from "./without-server.ts";

@@ -1,8 +1,8 @@
 // Step 15: an outside authority decides. While it is dead nobody passes, and nobody waits for long; once it is back, so are its answers.
 import type { ChildProcess } from "node:child_process";
-import { startGatekeeper } from "../lab/programs.ts";
-import { until } from "../lab/until.ts";
-import { HTTP_PORT, hostOf, UID } from "../parts/layout.ts";
+import { startGatekeeper } from "../../../cli/demo/lab/programs.ts";
+import { until } from "../../../cli/demo/lab/until.ts";
+import { HTTP_PORT, hostOf, UID } from "../../../cli/demo/parts/layout.ts";
 import { applyEverywhere } from "./canary.ts";
 import { type CheckContext, holds, isOnly, measure, requests, type Step, shown } from "./step.ts";
 

@@ -1,7 +1,7 @@
 // Another user's program that takes ports while their owner is away, and counts what reaches it: connections, and bytes that were meant
 // for somebody else.
 import { createServer } from "node:net";
-import { untilTold } from "./relay.ts";
+import { untilTold } from "../../../cli/demo/parts/relay.ts";
 
 export interface SquatConfig {
   readonly listen: readonly { readonly address: string; readonly port: number }[];

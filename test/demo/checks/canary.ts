@@ -1,7 +1,7 @@
 // Step 3: Istio's own YAML moves traffic. Shares over 2,000 pages each, the header exactly, and every agent within a second.
 
-import type { ExampleName } from "../lab/run-directory.ts";
-import { HTTP_PORT, hostOf, UID } from "../parts/layout.ts";
+import type { ExampleName } from "../../../cli/demo/lab/run-directory.ts";
+import { HTTP_PORT, hostOf, UID } from "../../../cli/demo/parts/layout.ts";
 import {
   type CheckContext,
   holds,

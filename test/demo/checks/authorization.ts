@@ -1,8 +1,7 @@
 // Step 5: who somebody is, is what the kernel says his user is; nobody else can be him. Only productpage may GET reviews: not another user
 // beside it, not a user on reviews' own host, not who dials a workload's listener, not who hangs up fast.
-import { agentMetrics, agentSnapshot } from "../lab/agents.ts";
-import { parseMetrics, type Sample } from "../lab/metrics.ts";
-import { runOrThrow } from "../lab/shell.ts";
+import { agentMetrics, agentSnapshot } from "../../../cli/demo/lab/agents.ts";
+import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
 import {
   address6Of,
   addressOf,
@@ -14,7 +13,8 @@ import {
   LATE_ADDRESS,
   namespaceOf,
   UID,
-} from "../parts/layout.ts";
+} from "../../../cli/demo/parts/layout.ts";
+import { parseMetrics, type Sample } from "../metrics.ts";
 import { applyEverywhere } from "./canary.ts";
 import { type CheckContext, holds, isOnly, measure, requests, type Step, shown } from "./step.ts";
 

@@ -2,9 +2,16 @@
 // agent did.
 import { GOSSIP_PORT, SERVER_GOSSIP_PORT } from "../../../agent/api/session/gossip.ts";
 import { MESH_PORT } from "../../../agent/api/session/mesh-wire.ts";
-import { type Flow, isAllTlsRecords, tlsVersionChosen } from "../lab/capture.ts";
-import { askOnce } from "../parts/http-client.ts";
-import { ECHO_PORT, gatewayOf, hostOf, namespaceOf, ORDINARY_NAME, UID } from "../parts/layout.ts";
+import { askOnce } from "../../../cli/demo/parts/http-client.ts";
+import {
+  ECHO_PORT,
+  gatewayOf,
+  hostOf,
+  namespaceOf,
+  ORDINARY_NAME,
+  UID,
+} from "../../../cli/demo/parts/layout.ts";
+import { type Flow, isAllTlsRecords, tlsVersionChosen } from "../capture.ts";
 import { type CheckContext, holds, isOnly, measure, type Step, shown } from "./step.ts";
 
 const PAGES = 50;

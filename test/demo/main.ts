@@ -1,0 +1,77 @@
+// `npm start -- --check`: starts the demo from dist/meshctl and runs its end-to-end check. The executable does not contain the check.
+import { resolve } from "node:path";
+import { Command, InvalidArgumentError, Option } from "commander";
+import { addDemoOptions, type DemoOptions } from "../../cli/demo/command.ts";
+import { runSession } from "../../cli/demo/session.ts";
+import { needsConsul, runChecks, STEP_NUMBERS } from "./checks/run-checks.ts";
+
+interface CheckArgs extends DemoOptions {
+  readonly part?: readonly number[];
+  readonly slack: number;
+  readonly powerLosses: number;
+  readonly consulAway: number;
+}
+
+function parseParts(text: string): readonly number[] {
+  const parts = text.split(",").map(Number);
+  if (parts.some((part) => !STEP_NUMBERS.includes(part)))
+    throw new InvalidArgumentError(`It takes ${STEP_NUMBERS.join(", ")}, as in --part 2,3.`);
+  return parts;
+}
+
+const parseUpTo =
+  (most: number) =>
+  (text: string): number => {
+    const number = Number(text);
+    if (!(Number.isInteger(number) && number >= 1 && number <= most))
+      throw new InvalidArgumentError(`It takes a whole number from 1 to ${most}.`);
+    return number;
+  };
+
+/** A shared machine has moments in which nothing is fast: tests there give figures room, and say so by this. */
+function parseSlack(text: string): number {
+  const slack = Number(text);
+  if (!(slack >= 1 && slack <= 10))
+    throw new InvalidArgumentError("It takes a number from 1 to 10.");
+  return slack;
+}
+
+const command = addDemoOptions(new Command("npm start -- --check"))
+  .description("Run the demo unattended and print one line for each step.")
+  .addOption(
+    new Option("--part <n[,m]>", `only these steps (${STEP_NUMBERS.join(", ")})`).argParser(
+      parseParts,
+    ),
+  )
+  .addOption(
+    new Option("--slack <n>", "times by which a figure may miss its limit")
+      .argParser(parseSlack)
+      .default(1)
+      .hideHelp(),
+  )
+  .addOption(
+    new Option("--power-losses <n>", "how often a host loses power in step 6")
+      .argParser(parseUpTo(100))
+      .default(1),
+  )
+  .addOption(
+    new Option("--consul-away <seconds>", "how long step 12's Consul stays dead")
+      .argParser(parseUpTo(600))
+      .default(1),
+  );
+const args = command.parse().opts<CheckArgs>();
+const { registry, runtime, slack } = args;
+const effort = { powerLosses: args.powerLosses, consulAwaySeconds: args.consulAway };
+const parts =
+  args.part ?? (registry === "consul" ? STEP_NUMBERS.filter((n) => n !== 12) : STEP_NUMBERS);
+process.exit(
+  await runSession({
+    meshctl: [resolve(import.meta.dir, "../../dist/meshctl")],
+    isCheck: true,
+    needsConsul: registry === "consul" || needsConsul(parts),
+    registry,
+    runtime,
+    keepsFailed: args.keep ?? false,
+    run: (makeDemo, progress) => runChecks(makeDemo, progress, { registry, parts, slack, effort }),
+  }),
+);
