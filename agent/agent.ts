@@ -103,7 +103,7 @@ export class Agent {
   readonly #slots: SharedSlots;
   readonly #threads: DataThreads;
   readonly #threadCount: ThreadCount;
-  readonly #listensIpv6 = listensIpv6();
+  readonly #listensIpv6: boolean;
   readonly #hostNames: HostNamesWatch;
   readonly #names: NameBoard;
   readonly #issuerKeys: IssuerKeyBoard;
@@ -139,6 +139,7 @@ export class Agent {
 
   constructor(options: AgentOptions, manager: ServiceManager) {
     this.#options = options;
+    this.#listensIpv6 = options.demo === undefined && listensIpv6();
     this.#setup = new ThreadSetup(options, this.#random, this.#predecessor?.seed);
     this.#slots = this.#setup.slots;
     this.#manager = manager;
@@ -223,7 +224,7 @@ export class Agent {
       { ...this.#deps, slots: this.#slots, threads: () => this.#threads.all },
     );
     this.#pool = new GossipPool(
-      { hasIpv6: this.#listensIpv6, stateDir: options.stateDir },
+      { hasIpv6: this.#listensIpv6, stateDir: options.stateDir, address: options.demo?.address },
       {
         ...this.#deps,
         slots: this.#slots,
@@ -415,7 +416,7 @@ export class Agent {
   }
 
   async #start(): Promise<void> {
-    const { stateDir, workers } = this.#options;
+    const { stateDir, workers, demo } = this.#options;
     // A predecessor answers until we serve.
     const isSuccessor = this.#predecessor !== undefined;
     if (!isSuccessor) this.#windows.open();
@@ -427,7 +428,7 @@ export class Agent {
       { stateDir, agentVersion: AGENT_VERSION, slotFirst: SLOT_FIRST, slotCapacity: SLOTS },
       {
         ...this.#deps,
-        hostAddresses,
+        hostAddresses: demo === undefined ? hostAddresses : () => [demo.address],
         taken: () => this.#taken.taken,
         redirect: this.#redirect,
         clearSlots: (slots) => {

@@ -1,4 +1,5 @@
 // Wires the config server: store, authority, mesh, hub, HTTP and sessions on one port. Decides nothing.
+
 import { randomBytes } from "node:crypto";
 import { chmodSync, mkdirSync } from "node:fs";
 import { join } from "node:path";
@@ -8,6 +9,7 @@ import { SERVER_MEMBER, speaksMembers } from "../agent/api/session/gossip.ts";
 import type { MeshSettings } from "../agent/api/session/session.ts";
 import { type Clock, SeededRandom, type Timer, type Timers } from "../agent/base/clock.ts";
 import type { Log } from "../agent/base/log.ts";
+import { isDemoAddress } from "../agent/base/net/demo-address.ts";
 import { postJson } from "../agent/control/client/server-client.ts";
 import { type OwnCertificate, serverTls } from "../agent/control/client/server-tls.ts";
 import { GossipSession } from "../agent/control/gossip/gossip-session.ts";
@@ -198,7 +200,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     const steps = new StepKeeper({ hub, mesh, store, clock, timers, log });
     const adoption = { steps, observations: new Observations(config.stateDir) };
     const keys = keepGossipKeys(issuer, hub, deps);
-    gossip = await joinPool(config.gossipPort, hub, deps);
+    gossip = await joinPool(config, hub, deps);
     let port = 0;
     let addresses: HostAddresses | undefined;
     let catalogLink: ConsulCatalogLink | undefined;
@@ -423,14 +425,16 @@ function keepGossipKeys(issuer: Issuer, hub: Hub, { clock, timers }: RegistryDep
 
 /** The server as a member: `meshctl members` shows what it sees. */
 async function joinPool(
-  port: number | undefined,
+  { gossipPort: port, listen }: RegistryConfig,
   hub: Hub,
   deps: RegistryDeps,
 ): Promise<GossipSession | undefined> {
   if (port === undefined) return undefined;
   const random = new SeededRandom(randomBytes(4).readInt32LE());
+  // The rootless demo opens no port to other machines.
+  const address = isDemoAddress(listen.address) ? listen.address : undefined;
   const session = await GossipSession.open(
-    { name: SERVER_MEMBER, port, hasIpv6: listensIpv6() },
+    { name: SERVER_MEMBER, address, port, hasIpv6: address === undefined && listensIpv6() },
     { ...deps, random, heartbeats: WATCHED_BY_OTHERS, onHealth: () => undefined },
   );
   hub.gossip.addServer();

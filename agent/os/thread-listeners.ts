@@ -1,4 +1,5 @@
 // The listeners of one data thread. All threads open the same ports (SO_REUSEPORT); the kernel spreads connections over them.
+import type { DemoHostConfig } from "../base/net/demo-address.ts";
 import type { MeshRefusal, OriginalDestination, Stream } from "../base/net/net.ts";
 import { ContainerCalls } from "./container-conntrack.ts";
 import type { Loop } from "./loop/loop.ts";
@@ -16,6 +17,8 @@ export interface ListenerPorts {
   readonly containerPort: number;
   readonly meshPort: number;
   readonly listensIpv6: boolean;
+  /** Set only in the demo's rootless mode. */
+  readonly demo?: DemoHostConfig | undefined;
 }
 
 export interface Acceptors {
@@ -91,7 +94,9 @@ export class ThreadListeners {
     this.#ports = ports;
     this.#to = to;
     this.#calls = calls;
-    this.#loopbacks = ports.listensIpv6 ? ["127.0.0.1", "::1"] : ["127.0.0.1"];
+    this.#loopbacks = ports.listensIpv6
+      ? ["127.0.0.1", "::1"]
+      : [ports.demo?.address ?? "127.0.0.1"];
     if (!store.isTakingOver) this.#openFixed();
   }
 
@@ -132,7 +137,7 @@ export class ThreadListeners {
   }
 
   #anyAddress(): string {
-    return this.#ports.listensIpv6 ? "::" : "0.0.0.0";
+    return this.#ports.listensIpv6 ? "::" : (this.#ports.demo?.address ?? "0.0.0.0");
   }
 
   /** Mesh connections are accepted from the first keys on. */

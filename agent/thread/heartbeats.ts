@@ -9,11 +9,13 @@ export class ThreadUpkeep implements Upkeep {
   readonly #loop: Loop;
   readonly #tell: (news: HeartbeatNews) => void;
   readonly #beat: () => void;
+  readonly #address: string | undefined;
   #sockets: HeartbeatSockets | undefined;
   #heartbeats: Heartbeats | undefined;
 
   /** `beat`: tells the main thread that this one is well (agent/control/supervisor/stall-detector.ts). */
-  constructor(loop: Loop, beat: () => void, tell: (news: HeartbeatNews) => void) {
+  constructor(loop: Loop, beat: () => void, tell: (news: HeartbeatNews) => void, address?: string) {
+    this.#address = address;
     this.#loop = loop;
     this.#beat = beat;
     this.#tell = tell;
@@ -43,7 +45,7 @@ export class ThreadUpkeep implements Upkeep {
 
   #start(): Heartbeats {
     const tell = this.#tell;
-    const sockets = new HeartbeatSockets(this.#loop);
+    const sockets = new HeartbeatSockets(this.#loop, this.#address);
     this.#sockets = sockets;
     tell({ is: "opened", ports: sockets.ports });
     return new Heartbeats({

@@ -74,6 +74,7 @@ export class ThreadSetup {
       inboundPort: INBOUND_PORT,
       containerPort: CONTAINER_PORT,
       meshPort: MESH_PORT,
+      demo: this.#options.demo,
       listensIpv6,
       usesUring: io === "auto",
       resumesSessions: this.#options.tlsResumption === "auto",

@@ -55,6 +55,7 @@ import type { RelayMover } from "../proxy/handover/relay-mover.ts";
 import { KeyedBuckets } from "../resilience/keyed-buckets.ts";
 import type { ThreadHeldCalls } from "./connect-check.ts";
 import { DatagramsWhenDeclared } from "./datagrams-when-declared.ts";
+import { DemoPorts } from "./demo-ports.ts";
 import { startNames, type ThreadNames } from "./dns.ts";
 import { GatewaysWhenDeclared } from "./gateways-when-declared.ts";
 import { ThreadUpkeep } from "./heartbeats.ts";
@@ -253,10 +254,11 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
   const { dns } = config;
   const names = dns && startNames(loop, store, network, Object.assign(config, { dns }));
   const telemetry = new TelemetryWhenDeclared(loop, plane);
+  const demoPorts = config.demo && new DemoPorts(config.demo, loop, plane);
   const drain = drainOf(
     plane,
     { loop, streams, opaque, meshTls, mover },
-    { sets, names, datagrams, held, telemetry },
+    { sets, names, datagrams, held, telemetry, demoPorts },
   );
   const sharing = new Sharing({
     ...{ loop, plane, streams, sets, calls, tell },
@@ -267,7 +269,12 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
   const beat = (): void => {
     pulse[0] = (pulse[0] as number) + 1;
   };
-  const upkeep = new ThreadUpkeep(loop, beat, (news) => tell({ type: "heartbeat_news", news }));
+  const upkeep = new ThreadUpkeep(
+    loop,
+    beat,
+    (news) => tell({ type: "heartbeat_news", news }),
+    config.demo?.address,
+  );
   const collectIfDue = collectWhileBusy(loop);
   loop.onTurnEnd = () => {
     beat();
@@ -290,6 +297,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
       workload: `${namespace}/${name}`,
     }));
     held?.begin();
+    demoPorts?.open();
     const { epoch, version } = snapshot;
     sets.follow(snapshot, workloads, () =>
       datagrams.follow(snapshot, workloads, () => tell({ type: "serving", epoch, version })),
@@ -514,11 +522,13 @@ function drainOf(
     datagrams,
     held,
     telemetry,
+    demoPorts,
   }: {
     readonly sets: ListenerSets;
     readonly names: ThreadNames | undefined;
     readonly datagrams: DatagramsWhenDeclared;
     readonly telemetry: TelemetryWhenDeclared;
+    readonly demoPorts: DemoPorts | undefined;
     readonly held: { close(): void } | undefined;
   },
 ) {
@@ -527,6 +537,7 @@ function drainOf(
     begin(sparesMovable = false): void {
       state = "draining";
       held?.close();
+      demoPorts?.close();
       streams.drain(); // first: what their peers were asked to end is theirs to end
       plane.drain(sparesMovable);
       sets.close();
@@ -536,6 +547,7 @@ function drainOf(
     handOver(limitMs: number): void {
       state = "draining";
       held?.close();
+      demoPorts?.close();
       plane.handOver(limitMs);
       streams.drain();
       sets.giveAway();

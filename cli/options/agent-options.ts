@@ -5,9 +5,11 @@ import { resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
 import { ADMIN_SOCKET, LOG_DIR, METRICS_PORT } from "../../agent/api/session/admin.ts";
+import type { DemoHostConfig } from "../../agent/base/net/demo-address.ts";
 import { ipFamily } from "../../agent/base/net/ip-text.ts";
 import { usage } from "../base/failure.ts";
 import { wordsOfConfigFile } from "./config-file.ts";
+import { parseDemoHost } from "./demo-host.ts";
 
 export const STATE_DIR = "/var/lib/ironmesh/agent";
 const CONTAINERS_SOCKET = "/run/ironmesh-containers.sock";
@@ -49,6 +51,7 @@ export interface AgentOptions {
   readonly excludePorts: readonly number[];
   readonly execProbes: boolean;
   readonly takesFaults: boolean;
+  readonly demo?: DemoHostConfig | undefined;
 }
 
 interface About {
@@ -174,6 +177,16 @@ const ABOUT: Readonly<Record<string, About>> = {
     value: "<n>",
     prose: "for tests: how long fewer threads must have been enough before some end (default 300)",
   },
+  "insecure-demo-address": {
+    isHidden: true,
+    value: "<address>",
+    prose: "for the rootless demo: the loopback address of this host",
+  },
+  "insecure-demo-port": {
+    isHidden: true,
+    value: "<port=target>",
+    prose: "for the rootless demo: a port that replaces a redirect rule; may be repeated",
+  },
   "test-faults": {
     isHidden: true,
     value: "",
@@ -284,6 +297,7 @@ function parseGiven(given: Given): Omit<AgentOptions, "words"> {
     ),
     execProbes: given.flags.has("exec-probes"),
     takesFaults: given.flags.has("test-faults"),
+    demo: parseDemoHost(given.values),
   };
 }
 

@@ -13,6 +13,13 @@ import type { GossipSession } from "./gossip-session.ts";
 import { HostBoard, type HostHealth } from "./host-health.ts";
 import { PoolList } from "./member-list.ts";
 
+export interface GossipPoolConfig {
+  readonly hasIpv6: boolean;
+  readonly stateDir: string;
+  /** The IPv4 address to bind. Default: all addresses. */
+  readonly address?: string | undefined;
+}
+
 export interface GossipPoolDeps {
   readonly clock: Clock;
   readonly timers: Timers;
@@ -27,7 +34,7 @@ export interface GossipPoolDeps {
 
 export class GossipPool {
   readonly list: PoolList;
-  readonly #config: { readonly hasIpv6: boolean; readonly stateDir: string };
+  readonly #config: GossipPoolConfig;
   readonly #deps: GossipPoolDeps;
   readonly #hosts: HostBoard;
   readonly #farHosts: FarHosts;
@@ -40,10 +47,7 @@ export class GossipPool {
     isNeighbour: (name) => name !== SERVER_MEMBER,
   };
 
-  constructor(
-    config: { readonly hasIpv6: boolean; readonly stateDir: string },
-    deps: GossipPoolDeps,
-  ) {
+  constructor(config: GossipPoolConfig, deps: GossipPoolDeps) {
     this.#config = config;
     this.#deps = deps;
     this.list = new PoolList(config, { ...deps, onChange: (pool) => this.#session?.follow(pool) });
@@ -79,7 +83,13 @@ export class GossipPool {
   /** As the host of that name. Traffic does not wait for it. */
   async join(name: string, isSuccessor: boolean): Promise<void> {
     const session = await (await this.load()).open(
-      { hasIpv6: this.#config.hasIpv6, name, port: GOSSIP_PORT, isSuccessor },
+      {
+        hasIpv6: this.#config.hasIpv6,
+        address: this.#config.address,
+        name,
+        port: GOSSIP_PORT,
+        isSuccessor,
+      },
       {
         ...this.#deps,
         heartbeats: this.#heartbeats,

@@ -21,6 +21,8 @@ export interface GossipConfig {
   readonly name: string;
   readonly port: number;
   readonly hasIpv6: boolean;
+  /** The IPv4 address to bind. Default: all addresses. */
+  readonly address?: string | undefined;
 }
 
 export interface GossipDeps {
@@ -82,9 +84,9 @@ export class GossipSession {
   }
 
   async #listen(tries = 0): Promise<void> {
-    const { port, hasIpv6 } = this.#config;
+    const { address, port, hasIpv6 } = this.#config;
     const socket = new GossipSocket(
-      { port, hasIpv6, streamBytesMax: STREAM_BYTES_MAX },
+      { address, port, hasIpv6, streamBytesMax: STREAM_BYTES_MAX },
       {
         onDatagram: (bytes) => this.#swim.receive(bytes),
         onQuestion: (bytes) => this.#swim.answer(bytes),

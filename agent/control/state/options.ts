@@ -1,5 +1,7 @@
 // What an agent is started with, and what of its own is the same on every host.
+
 import type { LogLevel } from "../../base/log.ts";
+import type { DemoHostConfig } from "../../base/net/demo-address.ts";
 import type { AccessLogMode } from "../../observe/logs/access-log.ts";
 
 /** What proxy/config.ts says of the same names. */
@@ -59,6 +61,8 @@ export interface AgentOptions {
   /** Probes may run programs. */
   readonly execProbes: boolean;
   readonly takesFaults: boolean;
+  /** Set only in the demo's rootless mode. */
+  readonly demo?: DemoHostConfig | undefined;
 }
 
 export const AGENT_VERSION = process.env["IRONMESH_VERSION"] ?? "0.0.0-dev";

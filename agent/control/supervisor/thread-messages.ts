@@ -1,7 +1,9 @@
 // What the main thread and a data thread say to each other, and what a data thread is started with.
+
 import type { Recall } from "../../api/session/recordings.ts";
 import type { Watch } from "../../api/session/watches.ts";
 import type { LogFields } from "../../base/log.ts";
+import type { DemoHostConfig } from "../../base/net/demo-address.ts";
 import type { OriginalDestination } from "../../base/net/net.ts";
 import type { HeartbeatPlan } from "../../membership/heartbeats.ts";
 import type { AccessLogMode } from "../../observe/logs/access-log.ts";
@@ -60,6 +62,8 @@ export interface ThreadConfig {
   readonly inboundPort: number;
   readonly containerPort: number;
   readonly meshPort: number;
+  /** Set only in the demo's rootless mode. */
+  readonly demo?: DemoHostConfig | undefined;
   /** Other hosts can be reached by IPv6. */
   readonly hasIpv6: boolean;
   /** This host's own programs, or its neighbours, can come by IPv6. */

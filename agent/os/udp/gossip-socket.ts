@@ -17,6 +17,8 @@ export interface GossipSocketEvents {
 export interface GossipSocketConfig {
   readonly port: number;
   readonly hasIpv6: boolean;
+  /** The IPv4 address to bind. Default: all addresses. */
+  readonly address?: string | undefined;
   /** Longest question or answer on a stream. */
   readonly streamBytesMax: number;
   /** Default DATAGRAMS_PER_SECOND_MAX. */
@@ -58,7 +60,7 @@ export class GossipSocket {
   /** Throws CannotListen when the port is taken. */
   async listen(): Promise<void> {
     try {
-      await this.#bind("4", "0.0.0.0");
+      await this.#bind("4", this.#config.address ?? "0.0.0.0");
       if (this.#config.hasIpv6) await this.#bind("6", "::");
     } catch (cause) {
       this.close();

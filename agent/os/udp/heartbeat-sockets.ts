@@ -60,11 +60,13 @@ export class HeartbeatSockets {
   readonly #all: readonly number[];
   #awaited: readonly Int32Array[] = [];
 
-  constructor(loop: Loop) {
+  /** `address`: the only address to bind, IPv4. Default: all addresses of both families. */
+  constructor(loop: Loop, address?: string) {
     this.#loop = loop;
-    this.#ipv4 = this.#open("0.0.0.0", 0);
+    this.#ipv4 = this.#open(address ?? "0.0.0.0", 0);
     // A neighbour that is known by an address of the other family sends to the same port.
-    this.#ipv6 = this.#open("::", this.ports.ipv4 ?? 0) ?? this.#open("::", 0);
+    if (address === undefined)
+      this.#ipv6 = this.#open("::", this.ports.ipv4 ?? 0) ?? this.#open("::", 0);
     this.#all = [this.#ipv4, this.#ipv6].filter((fd) => fd !== undefined);
   }
 
