@@ -31,7 +31,7 @@ export async function demo(args: readonly string[]): Promise<number> {
   let code = 0;
   const command = addDemoOptions(new Command("meshctl demo"))
     .description(
-      "Run five hosts, a bookstore and a mesh on this machine (Linux, root), until Ctrl-C.",
+      "Run five hosts, a bookstore and a mesh on this machine (Linux), until Ctrl-C. Without root the hosts are loopback addresses.",
     )
     .addHelpText("after", "\nExamples:\n  meshctl demo\n  meshctl demo --registry consul")
     .action(async ({ keep = false, registry, runtime }: DemoOptions) => {

@@ -1,12 +1,19 @@
 // One run of the demo on this machine: whether it may start, and that it ends with nothing left, however it ends.
+
 import { rememberContexts } from "./context.ts";
 import { findConsul, NO_CONSUL } from "./lab/consul.ts";
 import { Demo, type MakeDemo } from "./lab/demo.ts";
 import { findDeno } from "./lab/deno.ts";
 import { Progress } from "./lab/progress.ts";
-import { addSystemPaths, missingRequirements } from "./lab/requirements.ts";
+import {
+  addSystemPaths,
+  missingRequirements,
+  missingRootlessRequirements,
+} from "./lab/requirements.ts";
+import { ROOTLESS_NOTICE } from "./lab/rootless.ts";
 import { runningDemo } from "./lab/run-directory.ts";
 import { RUN_DIRECTORY } from "./parts/layout.ts";
+import { IS_ROOTLESS } from "./parts/privileges.ts";
 
 export interface SessionOptions {
   readonly isCheck: boolean;
@@ -31,12 +38,14 @@ const INTERRUPTED = 130;
 /** Resolves to the exit code. */
 export async function runSession(options: SessionOptions): Promise<number> {
   addSystemPaths();
-  const obstacles = await missingRequirements();
+  const obstacles = IS_ROOTLESS
+    ? missingRootlessRequirements(options.needsConsul)
+    : await missingRequirements();
   const other = runningDemo();
   if (other !== undefined)
     obstacles.push(`A demo runs here already (process ${other}): end it with \`kill ${other}\`.`);
   const consul = findConsul();
-  if (options.needsConsul && consul === undefined) obstacles.push(NO_CONSUL);
+  if (options.needsConsul && !IS_ROOTLESS && consul === undefined) obstacles.push(NO_CONSUL);
   const deno = options.runtime === "deno" ? findDeno() : undefined;
   if (typeof deno === "string") obstacles.push(deno);
   if (obstacles.length > 0) {
@@ -48,6 +57,7 @@ export async function runSession(options: SessionOptions): Promise<number> {
   // A terminal that was closed must not keep the rest from being removed.
   process.stdout.on("error", () => undefined);
   const progress = new Progress(process.stdout);
+  if (IS_ROOTLESS) progress.line(ROOTLESS_NOTICE);
   const { isCheck } = options;
   const contexts = isCheck ? { contextsFile: CHECK_CONTEXTS } : {};
   const demos: Demo[] = [];
@@ -64,7 +74,7 @@ export async function runSession(options: SessionOptions): Promise<number> {
   try {
     return await untilOver(makeDemo, demos, progress, options, interrupted);
   } finally {
-    progress.step("removing every namespace, rule and process");
+    progress.step(`removing every ${IS_ROOTLESS ? "file" : "namespace, rule"} and process`);
     progress.close();
     restoreContexts();
     for (const demo of demos) await demo.stop();

@@ -1,4 +1,5 @@
 // `meshctl demo` for a person: what stands, what to try, and a load whose counts are shown until Ctrl-C.
+
 import { createInterface } from "node:readline";
 import colors from "picocolors";
 import { adminSocketOf, agentStatus } from "./lab/agents.ts";
@@ -8,6 +9,7 @@ import type { Progress } from "./lab/progress.ts";
 import { EXAMPLES, LOGS } from "./lab/run-directory.ts";
 import { addressOf, HOSTS, hostNamed, SERVER_HOST } from "./parts/layout.ts";
 import { type LoadCounts, TELLS_EVERY_MS } from "./parts/load.ts";
+import { IS_ROOTLESS } from "./parts/privileges.ts";
 
 /** Time over which the shares of the versions are told, and between two lines where there is no terminal. */
 const SHARES_OVER_MS = 10_000;
@@ -39,7 +41,7 @@ export async function tour(
     const runs = [...host.programs, ...(host.name === SERVER_HOST ? ["config server"] : [])];
     const { version = "-", redirect } = statuses[i] ?? {};
     progress.line(
-      `  ${host.name.padEnd(6)} ${addressOf(host)}  ${runs.join(", ").padEnd(36)} ${colors.dim(`config version ${version}, redirect ${redirect?.mode ?? "-"} (${redirect?.backend ?? "-"})`)}`,
+      `  ${host.name.padEnd(6)} ${addressOf(host)}  ${runs.join(", ").padEnd(36)} ${colors.dim(`config version ${version}, ${IS_ROOTLESS ? "explicit ports" : `redirect ${redirect?.mode ?? "-"} (${redirect?.backend ?? "-"})`}`)}`,
     );
   });
   progress.line("");

@@ -28,4 +28,6 @@ createServer((request, response) => {
   const waitMs = Number(/[?&]wait=([0-9]{1,4})/.exec(request.url ?? "")?.[1] ?? 0);
   if (waitMs === 0) answer();
   else setTimeout(answer, waitMs * (0.5 + Math.random()));
-}).listen(Number(process.env["PORT"] ?? 9080), () => console.log("ready"));
+}).listen({ host: process.env["LISTEN_ADDRESS"], port: Number(process.env["PORT"] ?? 9080) }, () =>
+  console.log("ready"),
+);

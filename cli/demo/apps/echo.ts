@@ -5,4 +5,6 @@ createServer((socket) => {
   socket.setNoDelay(true);
   socket.on("error", () => socket.destroy());
   socket.pipe(socket);
-}).listen(Number(process.env["PORT"] ?? 9000), () => console.log("ready"));
+}).listen({ host: process.env["LISTEN_ADDRESS"], port: Number(process.env["PORT"] ?? 9000) }, () =>
+  console.log("ready"),
+);

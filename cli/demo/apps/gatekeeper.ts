@@ -6,4 +6,6 @@ createServer((request, response) => {
   const body = isAllowed ? "pass" : "the gatekeeper wants a key\n";
   response.writeHead(isAllowed ? 200 : 403, { "content-length": Buffer.byteLength(body) });
   response.end(body);
-}).listen(Number(process.env["PORT"] ?? 9082), () => console.log("ready"));
+}).listen({ host: process.env["LISTEN_ADDRESS"], port: Number(process.env["PORT"] ?? 9082) }, () =>
+  console.log("ready"),
+);

@@ -119,4 +119,6 @@ createServer((request, response) => {
     console.error(cause);
     response.destroy();
   });
-}).listen(Number(process.env["PORT"] ?? 9080), () => console.log("ready"));
+}).listen({ host: process.env["LISTEN_ADDRESS"], port: Number(process.env["PORT"] ?? 9080) }, () =>
+  console.log("ready"),
+);

@@ -14,4 +14,6 @@ createServer((request, response) => {
     "content-length": Buffer.byteLength(body),
   });
   response.end(body);
-}).listen(Number(process.env["PORT"] ?? 9080), () => console.log("ready"));
+}).listen({ host: process.env["LISTEN_ADDRESS"], port: Number(process.env["PORT"] ?? 9080) }, () =>
+  console.log("ready"),
+);

@@ -66,4 +66,6 @@ createServer(async (request, response) => {
     "content-length": Buffer.byteLength(body),
   });
   response.end(body);
-}).listen(Number(process.env["PORT"] ?? 9080), () => console.log("ready"));
+}).listen({ host: process.env["LISTEN_ADDRESS"], port: Number(process.env["PORT"] ?? 9080) }, () =>
+  console.log("ready"),
+);

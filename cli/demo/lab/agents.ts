@@ -1,5 +1,6 @@
 // The five agents and the config server: each starts from the same executable, under its own user, with its own directories and no
 // configuration but what its join token tells.
+
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import {
@@ -8,6 +9,7 @@ import {
   type AgentStatus,
 } from "../../../agent/api/session/admin.ts";
 import type { MembersAnswer } from "../../../agent/api/session/gossip.ts";
+import { SERVER_PORT } from "../../../agent/api/session/session.ts";
 import type { Snapshot } from "../../../agent/policy/snapshot.ts";
 import { askOnce } from "../parts/http-client.ts";
 import {
@@ -20,9 +22,11 @@ import {
   SERVER_HOST,
   UID,
 } from "../parts/layout.ts";
+import { IS_ROOTLESS } from "../parts/privileges.ts";
 import { Daemon } from "./daemon.ts";
 import { type Lab, privateDirectory } from "./lab.ts";
 import { CONTEXT, type Operator } from "./operator.ts";
+import { rootlessAgentOptions } from "./rootless.ts";
 import { logPath } from "./run-directory.ts";
 import type { Finished } from "./shell.ts";
 import { until } from "./until.ts";
@@ -39,7 +43,16 @@ export const serverDaemon = (lab: Lab, more: () => readonly string[]): Daemon =>
   new Daemon(async () => {
     const state = await privateDirectory(serverStateOf(), UID.server);
     const address = addressOf(hostNamed(SERVER_HOST));
-    const command = lab.meshctl("server", "--state-dir", state, "--advertise", address, ...more());
+    const listen = IS_ROOTLESS ? ["--listen", `${address}:${SERVER_PORT}`] : [];
+    const command = lab.meshctl(
+      "server",
+      "--state-dir",
+      state,
+      "--advertise",
+      address,
+      ...listen,
+      ...more(),
+    );
     return lab.spawn(namespaceOf(hostNamed(SERVER_HOST)), command, {
       uid: UID.server,
       log: logPath("server"),
@@ -75,6 +88,7 @@ export const agentDaemon = (lab: Lab, host: DemoHost, more: () => readonly strin
         stateOf(host),
         "--admin-socket",
         adminSocketOf(host),
+        ...rootlessAgentOptions(host),
         ...more(),
       ),
       { uid: UID.agent, capabilities: AGENT_CAPABILITIES, log: logPath(`agent-${host.name}`) },

@@ -1,4 +1,5 @@
 // The demo from nothing to a page and back to nothing: hosts, config server, agents, bookstore, forwarders.
+
 import { cpSync, existsSync, mkdtempSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -14,6 +15,7 @@ import {
   SERVER_HOST,
   UID,
 } from "../parts/layout.ts";
+import { IS_ROOTLESS } from "../parts/privileges.ts";
 import { agentDaemon, isAgentReady, joinHost, logInAsOperator, serverDaemon } from "./agents.ts";
 import { consulDaemon, ON_CONSUL, untilConsulServes } from "./consul.ts";
 import type { Daemon } from "./daemon.ts";
@@ -23,6 +25,7 @@ import { Lab, privateDirectory, removeLab } from "./lab.ts";
 import { Operator } from "./operator.ts";
 import { partCommand, portsOf, startPrograms, startResolver } from "./programs.ts";
 import type { Progress } from "./progress.ts";
+import { inboundTarget } from "./rootless.ts";
 import { LOGS, logPath, writeRunDirectory } from "./run-directory.ts";
 import { until } from "./until.ts";
 import { untilWholePage } from "./whole-page.ts";
@@ -92,11 +95,11 @@ export class Demo {
     say("removing what an earlier demo left");
     await removeLab();
     writeRunDirectory();
-    say("making five hosts behind a router");
+    say(`making five hosts ${IS_ROOTLESS ? "on loopback addresses" : "behind a router"}`);
     await this.lab.up();
     await onLabUp();
     say("starting the config server and the bookstore");
-    startResolver(this.lab);
+    if (!IS_ROOTLESS) startResolver(this.lab);
     for (const host of HOSTS) startPrograms(this.lab, host);
     if (this.consul !== undefined) {
       say("starting Consul, and the config server on it");
@@ -107,8 +110,14 @@ export class Demo {
     await this.#openServer();
     say("giving each host a join token, and declaring the bookstore");
     await this.operator.apply("bookstore.yaml");
-    for (const host of HOSTS)
-      this.tokens.set(host.name, await this.operator.createToken(host.name, grantOf(host)));
+    for (const host of HOSTS) {
+      // The server never takes a loopback source address as a host's address.
+      const address = IS_ROOTLESS ? addressOf(host) : undefined;
+      this.tokens.set(
+        host.name,
+        await this.operator.createToken(host.name, grantOf(host), address),
+      );
+    }
     say("joining five hosts");
     await Promise.all(
       HOSTS.map((host) => joinHost(this.lab, host, this.tokens.get(host.name) ?? "")),
@@ -168,7 +177,8 @@ export class Demo {
 
   #openPage(): Promise<Forwarder> {
     // Not 127.0.0.1: the page is asked for as another host's user would, at the host's own address.
-    const target = `${addressOf(hostOf("productpage"))}:${HTTP_PORT}`;
+    const { host, port } = inboundTarget(hostOf("productpage"));
+    const target = `${host}:${port}`;
     return this.#bridge(hostOf("productpage"), "page", target, HTTP_PORT);
   }
 

@@ -1,9 +1,18 @@
 // Hosts out of kernel namespaces: each has a network of its own behind one router, a host name, and a view of /etc in which
 // resolv.conf is an ordinary file that names a resolver on the router. The machine's own network is never touched: both ends
 // of every cable are made inside namespaces. All names begin with PREFIX, so whatever a killed demo left can be found and removed.
+
 import { type ChildProcess, spawn } from "node:child_process";
-import { closeSync, mkdirSync, openSync, readdirSync, rmSync, writeFileSync } from "node:fs";
-import { join } from "node:path";
+import {
+  closeSync,
+  mkdirSync,
+  openSync,
+  readdirSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from "node:fs";
+import { join, resolve as resolvePath } from "node:path";
 import {
   address6Of,
   addressOf,
@@ -16,6 +25,7 @@ import {
   ROUTER,
   RUN_DIRECTORY,
 } from "../parts/layout.ts";
+import { IS_ROOTLESS } from "../parts/privileges.ts";
 import { copyBundle, DENO_COMMAND, DENO_IN_HOST, type DenoMesh } from "./deno.ts";
 import { run, runOrThrow } from "./shell.ts";
 
@@ -76,12 +86,21 @@ export class Lab {
 
   async #make(): Promise<void> {
     mkdirSync(`${RUN_DIRECTORY}/bin`, { recursive: true, mode: 0o755 });
+    if (IS_ROOTLESS) return this.#linkExecutables();
     for (const file of [EXECUTABLE_IN_HOST, CONSUL_IN_HOST, DENO_IN_HOST])
       writeFileSync(file, "", { mode: 0o755 });
     if (this.#deno !== undefined) copyBundle(this.#deno);
     for (const host of HOSTS) writeEtc(host);
     await runOrThrow(["sh", "-e"], { input: networkScript() });
     await Promise.all([ROUTER, ...HOSTS.map(namespaceOf)].map((name) => this.#hold(name)));
+  }
+
+  /** The rootless mode has no bind mounts, and only one user who needs the files. */
+  #linkExecutables(): void {
+    symlinkSync(resolvePath(this.#meshctl[0] ?? ""), EXECUTABLE_IN_HOST);
+    if (this.#deno === undefined) return;
+    symlinkSync(resolvePath(this.#deno.runtime), DENO_IN_HOST);
+    copyBundle(this.#deno);
   }
 
   /** Starts a program inside a host (or ROUTER). Its pid is the program's own: every wrapper replaces itself. */
@@ -179,6 +198,8 @@ export class Lab {
   }
 
   #enter(namespace: string): readonly string[] {
+    // No namespace marks these processes for a later cleanup, so the kernel must end them if the demo is killed.
+    if (IS_ROOTLESS && !this.#isDown) return ["setpriv", "--pdeathsig", "KILL", "--"];
     const pid = this.#isDown ? undefined : this.#holders.get(namespace)?.pid;
     if (pid === undefined) throw new Error(`the demo has no namespace ${namespace}`);
     return ["nsenter", "-t", String(pid), "--mount", "--uts", "--net", "--"];
@@ -211,6 +232,7 @@ export class Lab {
 }
 
 function asUser(uid: number, capabilities: readonly string[]): readonly string[] {
+  if (IS_ROOTLESS) return [];
   const user = ["setpriv", "--reuid", `${uid}`, "--regid", `${uid}`, "--clear-groups"];
   const listed = capabilities.map((one) => `+${one}`).join(",");
   return capabilities.length === 0
@@ -261,6 +283,7 @@ function networkScript(): string {
 
 /** Removes every namespace, process and file of a demo, whoever made it. Nothing to remove is fine. */
 export async function removeLab(): Promise<void> {
+  if (IS_ROOTLESS) return rmSync(RUN_DIRECTORY, { recursive: true, force: true });
   const left = names("/run/netns").filter((name) => name.startsWith(PREFIX));
   for (const name of left) await killAllIn(name);
   for (const name of left) await run(["ip", "netns", "del", name]);
@@ -298,6 +321,6 @@ function names(directory: string): readonly string[] {
 /** Gives a directory of the demo to the user whose state it will hold. */
 export async function privateDirectory(path: string, uid: number): Promise<string> {
   mkdirSync(path, { recursive: true, mode: 0o700 });
-  await runOrThrow(["chown", `${uid}:${uid}`, path]);
+  if (!IS_ROOTLESS) await runOrThrow(["chown", `${uid}:${uid}`, path]);
   return path;
 }

@@ -59,8 +59,14 @@ export class Operator {
     await this.runOrThrow("delete", kind, name);
   }
 
-  async createToken(host: string, serviceAccounts: readonly string[]): Promise<string> {
+  /** `address`: the host's address. Default: the server uses the source address of the join request. */
+  async createToken(
+    host: string,
+    serviceAccounts: readonly string[],
+    address?: string,
+  ): Promise<string> {
     const grants = serviceAccounts.flatMap((account) => ["--service-account", account]);
+    if (address !== undefined) grants.push("--address", address);
     const stdout = await this.runOrThrow("token", "create", "--host", host, ...grants);
     const token = /im1\.[A-Za-z0-9_-]+/.exec(stdout)?.[0];
     if (token === undefined) throw new Error("meshctl token create printed no token");

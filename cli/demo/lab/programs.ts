@@ -1,4 +1,5 @@
 // The bookstore's programs and the demo's own helpers, each started inside its host under its own user.
+
 import type { ChildProcess } from "node:child_process";
 import {
   type DemoHost,
@@ -17,6 +18,7 @@ import type { PartName } from "../parts/parts.ts";
 import type { ResolverConfig } from "../parts/resolver.ts";
 import { SCRIPT_ENVIRONMENT } from "./executable.ts";
 import { EXECUTABLE_IN_HOST, type Lab } from "./lab.ts";
+import { outboundTarget, rootlessEnvironment } from "./rootless.ts";
 import { APPS, logPath } from "./run-directory.ts";
 
 interface Program {
@@ -60,6 +62,7 @@ export function startProgram(
       HOME: "/nonexistent",
       PORT: String(program.port),
       ...(program.version === undefined ? {} : { VERSION: program.version }),
+      ...rootlessEnvironment(host, UID[program.name]),
       ...env,
     },
   });
@@ -70,7 +73,12 @@ export const startGatekeeper = (lab: Lab): ChildProcess =>
   lab.spawn(namespaceOf(hostOf("echo")), [EXECUTABLE_IN_HOST, `${APPS}/gatekeeper.ts`], {
     uid: UID.gatekeeper,
     log: logPath("gatekeeper"),
-    env: { ...SCRIPT_ENVIRONMENT, HOME: "/nonexistent", PORT: "9082" },
+    env: {
+      ...SCRIPT_ENVIRONMENT,
+      HOME: "/nonexistent",
+      PORT: "9082",
+      ...rootlessEnvironment(hostOf("echo"), UID.gatekeeper),
+    },
   });
 
 export const partCommand = (lab: Lab, part: PartName, input: unknown): readonly string[] =>
@@ -88,8 +96,8 @@ export function startResolver(lab: Lab): ChildProcess {
 /** The visitor's load; its counts come as JSON lines on stdout. */
 export function startLoad(lab: Lab, rate: number): ChildProcess {
   const config: LoadConfig = {
-    page: { host: "productpage", port: HTTP_PORT },
-    echo: { host: "echo", port: ECHO_PORT },
+    page: outboundTarget(hostOf("visitor"), UID.visitor, { host: "productpage", port: HTTP_PORT }),
+    echo: outboundTarget(hostOf("visitor"), UID.visitor, { host: "echo", port: ECHO_PORT }),
     rate,
     timeoutMs: 5_000,
   };

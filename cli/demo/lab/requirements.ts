@@ -1,6 +1,9 @@
 // What the demo needs from the machine, each lack told in one sentence with its remedy.
-import { accessSync, constants } from "node:fs";
+
+import { accessSync, constants, lstatSync } from "node:fs";
 import { delimiter, join } from "node:path";
+import { RUN_DIRECTORY } from "../parts/layout.ts";
+import { MISSING_PRIVILEGES } from "../parts/privileges.ts";
 import { run } from "./shell.ts";
 
 const TOOLS: readonly { readonly name: string; readonly from: string }[] = [
@@ -17,10 +20,7 @@ const TOOLS: readonly { readonly name: string; readonly from: string }[] = [
 export async function missingRequirements(): Promise<string[]> {
   if (process.platform !== "linux")
     return ["The demo needs Linux: it makes its hosts from network namespaces."];
-  if (process.getuid?.() !== 0)
-    return [
-      "The demo needs root, to make network namespaces and their rules: run it with sudo or as root.",
-    ];
+  if (MISSING_PRIVILEGES !== undefined) return [`Network namespaces need ${MISSING_PRIVILEGES}.`];
   const lacking = TOOLS.filter(({ name }) => pathOf(name) === undefined);
   if (lacking.length > 0) {
     const packages = [...new Set(lacking.map(({ from }) => from))].join(" ");
@@ -33,6 +33,23 @@ export async function missingRequirements(): Promise<string[]> {
   return [
     `The demo needs network, mount and host-name namespaces, and this machine refuses them (${probe.stderr.trim()}): in a container, start it privileged (docker run --privileged).`,
   ];
+}
+
+/** One sentence for each obstacle to the rootless mode. */
+export function missingRootlessRequirements(needsConsul: boolean): string[] {
+  if (process.platform !== "linux") return ["The demo needs Linux."];
+  const owner = lstatSync(RUN_DIRECTORY, { throwIfNoEntry: false })?.uid;
+  const missing: string[] = [];
+  if (owner !== undefined && owner !== process.getuid?.())
+    missing.push(`${RUN_DIRECTORY} belongs to another user: set TMPDIR to another directory.`);
+  if (pathOf("setpriv") === undefined)
+    missing.push("The demo needs setpriv: apt-get install -y util-linux.");
+  // Without a network namespace the demo could write to the machine's own Consul.
+  if (needsConsul)
+    missing.push(
+      `--registry consul needs ${MISSING_PRIVILEGES}: omit it, or run the demo as root outside a container.`,
+    );
+  return missing;
 }
 
 /** `su` and some services leave root without the places where its tools are. */

@@ -1,9 +1,11 @@
 // What a demo leaves on disk while it runs, all under RUN_DIRECTORY: the programs' scripts, the resources to try, logs, each host's
 // state, and who made it. A second demo refuses to start beside a living one and clears away a dead one.
+
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { APP_SOURCES } from "../apps/app-sources.ts";
 import { type ExampleName, YAML_SOURCES } from "../apps/yaml-sources.ts";
 import { RUN_DIRECTORY } from "../parts/layout.ts";
+import { IS_ROOTLESS } from "../parts/privileges.ts";
 
 export type { ExampleName } from "../apps/yaml-sources.ts";
 
@@ -32,6 +34,8 @@ export function runningDemo(): number | undefined {
 }
 
 export function writeRunDirectory(): void {
+  // Other users can write to the parent directory. This call fails if one of them created the path first.
+  if (IS_ROOTLESS) mkdirSync(RUN_DIRECTORY, { mode: 0o700 });
   for (const path of [RUN_DIRECTORY, EXAMPLES, APPS, LOGS])
     mkdirSync(path, { recursive: true, mode: 0o755 });
   const owner: Owner = { pid: process.pid, startedAt: startedAt(process.pid) };

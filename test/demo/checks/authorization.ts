@@ -43,7 +43,7 @@ export const authorization: Step = {
 const web = hostOf("productpage");
 const north = hostOf("reviews-v1");
 
-async function productpageMayOnlyGet(context: CheckContext): Promise<void> {
+export async function productpageMayOnlyGet(context: CheckContext): Promise<void> {
   context.say("productpage's own user");
   const get = requests(REVIEWS, PATH, { times: TIMES });
   const got = await measure(context, web, UID.productpage, get);
@@ -87,7 +87,7 @@ async function strangersAreRefused(
 }
 
 /** The command that a person would paste; it must name the policy, the clause, and the line that admits. */
-async function refusalIsExplained(context: CheckContext, decision: string): Promise<string> {
+export async function refusalIsExplained(context: CheckContext, decision: string): Promise<string> {
   context.say("why the last of them was refused");
   const { operator } = context.demo;
   const said = await operator.runOrThrow("explain", decision);

@@ -1,5 +1,6 @@
 // Step 4: who has no agent and so cannot prove who he is: refused under STRICT, let in under PERMISSIVE. The router is such a client.
-import { addressOf, HTTP_PORT, hostOf, ROUTER, UID } from "../../../cli/demo/parts/layout.ts";
+import { inboundTarget } from "../../../cli/demo/lab/rootless.ts";
+import { HTTP_PORT, hostOf, ROUTER, UID } from "../../../cli/demo/parts/layout.ts";
 import type { MeasureResult } from "../parts/measure.ts";
 import { applyEverywhere } from "./canary.ts";
 import { type CheckContext, holds, isOnly, measure, requests, type Step, shown } from "./step.ts";
@@ -40,7 +41,7 @@ async function switchModes(context: CheckContext): Promise<string> {
 
 /** A connection each, so that each is decided anew. */
 async function askPlainly(context: CheckContext): Promise<MeasureResult["outcomes"]> {
-  const to = { host: addressOf(hostOf("details")), port: HTTP_PORT };
+  const to = inboundTarget(hostOf("details"));
   const job = requests(to, "/details/0", { times: TIMES, isFresh: true });
   return (await measure(context, ROUTER, UID.bystander, job)).outcomes;
 }

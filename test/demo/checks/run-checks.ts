@@ -5,8 +5,10 @@ import type { Demo, MakeDemo } from "../../../cli/demo/lab/demo.ts";
 import type { Progress } from "../../../cli/demo/lab/progress.ts";
 import { pathOf } from "../../../cli/demo/lab/requirements.ts";
 import { logPath } from "../../../cli/demo/lab/run-directory.ts";
+import { IS_ROOTLESS } from "../../../cli/demo/parts/privileges.ts";
 import { Capture } from "../capture.ts";
 import { installHelpers } from "../helpers.ts";
+import { rootlessAuthorization, rootlessMtls } from "../rootless-steps.ts";
 import { agentDeath } from "./agent-death.ts";
 import { authority } from "./authority.ts";
 import { authorization } from "./authorization.ts";
@@ -26,10 +28,10 @@ import { withoutServer } from "./without-server.ts";
 
 const STEPS: readonly Step[] = [
   membership,
-  wire,
+  IS_ROOTLESS ? rootlessMtls : wire,
   canary,
   peerAuthentication,
-  authorization,
+  IS_ROOTLESS ? rootlessAuthorization : authorization,
   powerLoss,
   withoutServer,
   rotation,
@@ -43,10 +45,24 @@ const STEPS: readonly Step[] = [
 ];
 export const STEP_NUMBERS: readonly number[] = STEPS.map(({ number }) => number);
 
+/** Steps that cannot run in this process, with the reason. */
+const SKIPPED: ReadonlyMap<number, string> = new Map(
+  IS_ROOTLESS
+    ? [
+        [powerLoss.number, "it disconnects a host's network interface"],
+        [agentDeath.number, "it tests the firewall rules"],
+        [upgrade.number, "it replaces the executable by a bind mount"],
+        [removal.number, "it removes the redirect"],
+        [onConsul.number, "it runs Consul in a network namespace"],
+      ]
+    : [],
+);
+
 /** A demo of its own, after the others. */
 const APART: readonly Step[] = [onConsul];
 
-export const needsConsul = (parts: readonly number[]): boolean => parts.includes(onConsul.number);
+export const needsConsul = (parts: readonly number[]): boolean =>
+  parts.includes(onConsul.number) && !SKIPPED.has(onConsul.number);
 
 export interface CheckOptions {
   readonly registry: "embedded" | "consul";
@@ -61,11 +77,17 @@ export async function runChecks(
   progress: Progress,
   { registry, parts, slack, effort }: CheckOptions,
 ): Promise<number> {
-  const steps = STEPS.filter((step) => parts.includes(step.number));
+  for (const [number, reason] of SKIPPED)
+    if (parts.includes(number)) progress.line(`skipped ${number}, which needs root: ${reason}`);
+  const steps = STEPS.filter(({ number }) => parts.includes(number) && !SKIPPED.has(number));
+  if (steps.length === 0) {
+    progress.line(colors.red("none of the selected steps can run in rootless mode"));
+    return 1;
+  }
   const together = steps.filter((step) => !APART.includes(step));
   const apart = steps.filter((step) => APART.includes(step));
   const reader = parts.find((part) => [...NEEDS_CAPTURE, agentDeath.number].includes(part));
-  if (reader !== undefined && pathOf("tcpdump") === undefined)
+  if (!IS_ROOTLESS && reader !== undefined && pathOf("tcpdump") === undefined)
     throw new Error(`step ${reader} reads packets with tcpdump: apt-get install -y tcpdump`);
   let failed = 0;
   if (together.length > 0) {
@@ -97,7 +119,7 @@ interface Run {
 /** How many do not hold. */
 async function runSteps(demo: Demo, progress: Progress, run: Run): Promise<number> {
   const { steps, slack, effort } = run;
-  const isCaptured = steps.some(({ number }) => NEEDS_CAPTURE.includes(number));
+  const isCaptured = !IS_ROOTLESS && steps.some(({ number }) => NEEDS_CAPTURE.includes(number));
   let capture: Capture | undefined;
   const beganMs = progress.elapsedMs();
   const url = await demo.start(async () => {

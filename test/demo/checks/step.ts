@@ -1,6 +1,7 @@
 // What a step of the check has to work with, and how it says that something does not hold.
 
 import type { Demo } from "../../../cli/demo/lab/demo.ts";
+import { outboundTarget } from "../../../cli/demo/lab/rootless.ts";
 import { type DemoHost, namespaceOf, type ROUTER } from "../../../cli/demo/parts/layout.ts";
 import type { Capture } from "../capture.ts";
 import { helperCommand } from "../helpers.ts";
@@ -58,7 +59,8 @@ export async function measure(
   job: MeasureJob,
 ): Promise<MeasureResult> {
   const namespace = typeof where === "string" ? where : namespaceOf(where);
-  const command = helperCommand("measure", job);
+  const { host, port } = typeof where === "string" ? job : outboundTarget(where, uid, job);
+  const command = helperCommand("measure", { ...job, host, port });
   const finished = await lab.run(namespace, command, { uid, timeoutMs: 60_000 });
   if (finished.code !== 0)
     throw new Error(

@@ -1,15 +1,11 @@
 // Step 7: the config server is no part of a request. With it gone traffic, mTLS and policy go on, and an agent that is started again
 // serves what its disk holds; once it is back a change reaches everybody as fast as ever.
+
 import { agentSnapshot, agentStatus } from "../../../cli/demo/lab/agents.ts";
+import { inboundTarget, outboundTarget } from "../../../cli/demo/lab/rootless.ts";
 import { until } from "../../../cli/demo/lab/until.ts";
-import {
-  addressOf,
-  HOSTS,
-  HTTP_PORT,
-  hostOf,
-  ROUTER,
-  UID,
-} from "../../../cli/demo/parts/layout.ts";
+import { HOSTS, HTTP_PORT, hostOf, ROUTER, UID } from "../../../cli/demo/parts/layout.ts";
+import { IS_ROOTLESS } from "../../../cli/demo/parts/privileges.ts";
 import { applyEverywhere } from "./canary.ts";
 import {
   type CheckContext,
@@ -64,7 +60,7 @@ async function policyGoesOn(context: CheckContext): Promise<string> {
   holds(isOnly(own, "200", TIMES), () => `without the server productpage got ${shown(own)}`);
   const other = (await measure(context, web, UID.stranger, get)).outcomes;
   holds(isOnly(other, "403", TIMES), () => `without the server a stranger got ${shown(other)}`);
-  const plainly = { host: addressOf(hostOf("details")), port: HTTP_PORT };
+  const plainly = inboundTarget(hostOf("details"));
   const job = requests(plainly, "/details/0", { times: TIMES, isFresh: true });
   const plain = (await measure(context, ROUTER, UID.bystander, job)).outcomes;
   const cut = (plain["reset"] ?? 0) + (plain["closed"] ?? 0);
@@ -78,7 +74,10 @@ async function restartFromDisk(context: CheckContext): Promise<string> {
   say("an agent is started again without it");
   const vip = (await agentSnapshot(web))?.services.find(({ name }) => name === "reviews")?.vip4;
   if (vip === undefined) throw new Error("the agent on web knows no address of reviews");
-  const to = { host: vip, port: HTTP_PORT, path: PATH };
+  const to = {
+    ...outboundTarget(web, UID.productpage, IS_ROOTLESS ? REVIEWS : { ...REVIEWS, host: vip }),
+    path: PATH,
+  };
   const watch = await Watch.start(context, web, UID.productpage, to);
   let servedMs: number;
   try {

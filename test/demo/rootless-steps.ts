@@ -1,0 +1,107 @@
+// Steps 2 and 5 for the rootless mode, which can neither capture packets nor run programs as different users.
+import { agentMembers, agentMetrics } from "../../cli/demo/lab/agents.ts";
+import { until } from "../../cli/demo/lab/until.ts";
+import { ECHO_PORT, HOSTS, HTTP_PORT, hostOf, UID } from "../../cli/demo/parts/layout.ts";
+import { productpageMayOnlyGet, refusalIsExplained } from "./checks/authorization.ts";
+import { applyEverywhere } from "./checks/canary.ts";
+import {
+  type CheckContext,
+  holds,
+  isOnly,
+  measure,
+  requests,
+  type Step,
+  shown,
+} from "./checks/step.ts";
+import { parseMetrics } from "./metrics.ts";
+
+const TIMES = 20;
+const POLICY = "reviews-only-productpage";
+
+export const rootlessMtls: Step = {
+  number: 2,
+  claim: "pages come through the mesh by mTLS, and the dashboard shows the traffic",
+  async run(context) {
+    const east = hostOf("visitor");
+    const job = requests({ host: "productpage", port: HTTP_PORT }, "/productpage", {
+      times: TIMES,
+      countGroup: "(Error fetching)",
+    });
+    const { outcomes, groups, last } = await measure(context, east, UID.visitor, job);
+    const isComplete = isOnly(outcomes, "200", TIMES) && Object.keys(groups).length === 0;
+    holds(isComplete, () => `${TIMES} pages gave ${shown(outcomes)}: ${last.body}`);
+    const echo = { is: "talk", host: "echo", port: ECHO_PORT, text: "hello\n" } as const;
+    const echoed = await measure(context, east, UID.visitor, {
+      ...echo,
+      isHalfClosed: true,
+      timeoutMs: 5_000,
+    });
+    holds(echoed.last.body === echo.text, () => `the TCP echo gave ${shown(echoed.outcomes)}`);
+    const received = await requestsByMtls();
+    await dashboardShowsTraffic(context);
+    await until("five gossip members at every agent", 15_000, async () => {
+      const all = await Promise.all(HOSTS.map(agentMembers));
+      return all.every(
+        (one) =>
+          (one?.members ?? []).filter(({ status }) => status === "alive").length >= HOSTS.length,
+      );
+    });
+    return `${TIMES} pages and an echo; details received ${received} requests, all by mTLS from productpage`;
+  },
+};
+
+/** Returns the number of requests that the agent of details received. Throws unless all came from productpage by mTLS. */
+async function requestsByMtls(): Promise<number> {
+  const samples = parseMetrics((await agentMetrics(hostOf("details"))) ?? "").filter(
+    ({ name, labels }) =>
+      name === "istio_requests_total" && labels["destination_workload"] === "details",
+  );
+  for (const { labels } of samples)
+    holds(
+      labels["connection_security_policy"] === "mutual_tls" &&
+        labels["source_principal"]?.endsWith("/sa/productpage") === true,
+      () => `details received a request with ${JSON.stringify(labels)}`,
+    );
+  const total = samples.reduce((sum, { value }) => sum + value, 0);
+  holds(total >= TIMES, () => `the agent of details counted only ${total} requests`);
+  return total;
+}
+
+async function dashboardShowsTraffic({ demo: { operator }, say }: CheckContext): Promise<void> {
+  say("waiting for the agents' traffic reports");
+  const { url } = JSON.parse(await operator.runOrThrow("dashboard", "-o", "json")) as {
+    url: string;
+  };
+  const page = await fetch(url, { tls: { rejectUnauthorized: false } });
+  holds(page.ok, () => `the dashboard at ${url} returned ${page.status}`);
+  // `meshctl edges` prints the edges of the dashboard's graph.
+  let edges = "";
+  const hasEdge = async (): Promise<boolean> => {
+    await Bun.sleep(500); // each poll starts a process
+    edges = await operator.runOrThrow("edges");
+    return /productpage.*details/.test(edges) && /visitor.*productpage/.test(edges);
+  };
+  await until("the edges of the traffic graph", 20_000, hasEdge, () => edges);
+}
+
+export const rootlessAuthorization: Step = {
+  number: 5,
+  claim: "only productpage's identity may GET reviews",
+  async run(context) {
+    const reachedMs = await applyEverywhere(context, `${POLICY}.yaml`);
+    await productpageMayOnlyGet(context);
+    let decision = "";
+    for (const [client, from] of [
+      ["stranger", hostOf("productpage")],
+      ["visitor", hostOf("visitor")],
+    ] as const) {
+      const job = requests({ host: "reviews", port: HTTP_PORT }, "/reviews/0", { times: TIMES });
+      const { outcomes, last } = await measure(context, from, UID[client], job);
+      holds(isOnly(outcomes, "403", TIMES), () => `the ${client} got ${shown(outcomes)}`);
+      decision = last.headers["x-ironmesh-decision"] ?? "";
+    }
+    const why = await refusalIsExplained(context, decision);
+    await context.demo.operator.delete("authorizationpolicy", POLICY);
+    return `in force after ${reachedMs} ms; 2 other identities got 403; ${why}`;
+  },
+};
