@@ -12,6 +12,8 @@ test("the runtime of an agent has the options, however it was started", () => {
   // The runtime then tells what differs from its defaults, each time it starts.
   const env = { ...process.env, BUN_JSC_dumpOptions: "1" };
   const words = ["cli/main.ts", "agent", "--state-dir", state];
+  // The defaults belong to the machine's own agent.
+  words.push("--admin-socket", join(state, "admin.sock"), "--metrics", "127.0.0.1:0");
   const { stderr } = spawnSync(process.execPath, words, { env, encoding: "utf8" });
   rmSync(state, { recursive: true });
   expect(stderr).toContain("this host has not joined a mesh");
