@@ -3,6 +3,7 @@ import { spawnSync } from "node:child_process";
 import { chmodSync, chownSync, mkdtempSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { isSkipped, NEEDS_ROOT } from "../../../test/support/base/skip.ts";
 import { setGroupOfFile } from "./file-group.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-group-"));
@@ -10,7 +11,7 @@ afterAll(() => rmSync(directory, { recursive: true }));
 const [OWN, FIRST, SECOND, USER] = [64_001, 64_002, 64_003, 64_004];
 
 // test/vm/service.test.ts does it as the agent's user.
-test.skipIf(process.getuid?.() !== 0)(
+test.skipIf(isSkipped("group of a file", NEEDS_ROOT))(
   "a file is given to one group at a time, and to nobody else",
   () => {
     const path = join(directory, "file");

@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { isSkipped } from "../../../test/support/base/skip.ts";
 import { mapArena, openLibrary } from "../sys/ffi.ts";
 import { EAGAIN, MSG_NOSIGNAL } from "../sys/libc.ts";
 import { NOT_RUN, RING_ENTRIES, Ring } from "./uring.ts";
@@ -10,6 +11,7 @@ const PAIR_AT = 4_096;
 const SEND_AT = 8_192;
 const RECEIVE_AT = 16_384;
 const ring = Ring.open({ address: arena.base + PARAMS_AT, words: arena.words.subarray(0, 64) });
+const lacksRing = isSkipped("io_uring", ring ? undefined : "this kernel refuses io_uring");
 
 function pair(): [number, number] {
   expect(socketpair(1, 1, 0, arena.base + PAIR_AT)).toBe(0);
@@ -17,28 +19,25 @@ function pair(): [number, number] {
 }
 
 // Where the kernel refuses io_uring there is nothing to test; everything else runs without it.
-test.skipIf(ring === undefined)(
-  "one submit makes many calls, in order, each with its own result",
-  () => {
-    if (ring === undefined) return;
-    const [a, b] = pair();
-    const [idle] = pair();
-    arena.bytes.set([1, 2, 3, 4, 5], SEND_AT);
-    for (let round = 0; round < 300; round++) {
-      ring.send(a, arena.base + SEND_AT, 2, MSG_NOSIGNAL, 0);
-      ring.send(a, arena.base + SEND_AT + 2, 3, MSG_NOSIGNAL, 1);
-      ring.receive(b, arena.base + RECEIVE_AT, 100, 2);
-      ring.receive(idle, arena.base + RECEIVE_AT + 100, 100, 3);
-      ring.receive(-1, arena.base + RECEIVE_AT + 100, 100, 4);
-      expect(ring.queued).toBe(5);
-      ring.submit();
-      expect([...ring.results.subarray(0, 5)]).toEqual([2, 3, 5, -EAGAIN, -9]);
-      expect([...arena.bytes.subarray(RECEIVE_AT, RECEIVE_AT + 5)]).toEqual([1, 2, 3, 4, 5]);
-    }
-  },
-);
+test.skipIf(lacksRing)("one submit makes many calls, in order, each with its own result", () => {
+  if (ring === undefined) return;
+  const [a, b] = pair();
+  const [idle] = pair();
+  arena.bytes.set([1, 2, 3, 4, 5], SEND_AT);
+  for (let round = 0; round < 300; round++) {
+    ring.send(a, arena.base + SEND_AT, 2, MSG_NOSIGNAL, 0);
+    ring.send(a, arena.base + SEND_AT + 2, 3, MSG_NOSIGNAL, 1);
+    ring.receive(b, arena.base + RECEIVE_AT, 100, 2);
+    ring.receive(idle, arena.base + RECEIVE_AT + 100, 100, 3);
+    ring.receive(-1, arena.base + RECEIVE_AT + 100, 100, 4);
+    expect(ring.queued).toBe(5);
+    ring.submit();
+    expect([...ring.results.subarray(0, 5)]).toEqual([2, 3, 5, -EAGAIN, -9]);
+    expect([...arena.bytes.subarray(RECEIVE_AT, RECEIVE_AT + 5)]).toEqual([1, 2, 3, 4, 5]);
+  }
+});
 
-test.skipIf(ring === undefined)("a full ring of entries runs whole", () => {
+test.skipIf(lacksRing)("a full ring of entries runs whole", () => {
   if (ring === undefined) return;
   const [a, b] = pair();
   for (let i = 0; i < RING_ENTRIES; i++) ring.send(a, arena.base + SEND_AT, 1, MSG_NOSIGNAL, i);

@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { isSkipped, NEEDS_PRIVILEGES } from "../../../test/support/base/skip.ts";
 import { encode, message, REQUEST, text, transaction } from "./netfilter.ts";
 import { NetfilterAside } from "./netfilter-async.ts";
 
@@ -12,7 +13,7 @@ const REFUSED = transaction(
 const NOTHING = transaction();
 
 // Others may not ask.
-const testAsRoot = test.skipIf(process.getuid?.() !== 0);
+const testAsRoot = test.skipIf(isSkipped("netfilter requests", NEEDS_PRIVILEGES));
 
 testAsRoot("tells what the kernel refuses", () => {
   const aside = new NetfilterAside(900);

@@ -1,6 +1,9 @@
 import { expect, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import { resolve } from "node:path";
+import { isSkipped, NEEDS_PRIVILEGES } from "../../../test/support/base/skip.ts";
+
+const privilegedTest = test.skipIf(isSkipped("nftables over netlink", NEEDS_PRIVILEGES));
 
 const SCRIPT = `
 import { NftSocket } from ${JSON.stringify(resolve("agent/os/netlink/nft-socket.ts"))};
@@ -15,7 +18,7 @@ table inet own {
 }`;
 
 // In a network namespace of its own, which root alone may make.
-test.skipIf(process.getuid?.() !== 0)(
+privilegedTest(
   "several counters are read by one question, the first one too, and a missing one is told",
   () => {
     const run = 'nft -f - && exec "$0" -e "$1"';
@@ -45,7 +48,7 @@ console.log(JSON.stringify({
 }));
 `;
 
-test.skipIf(process.getuid?.() !== 0)(
+privilegedTest(
   "the fingerprint changes with others' transactions, with counters and with ipsets, and with nothing else",
   () => {
     const run = 'nft -f - && exec "$0" -e "$1"';
@@ -74,7 +77,7 @@ states.push(after("add rule inet own one accept"), after("add table inet own { f
 console.log(JSON.stringify(states.map(([state, isDormant]) => [states.findIndex(([other]) => other === state), isDormant])));
 `;
 
-test.skipIf(process.getuid?.() !== 0)(
+privilegedTest(
   "a chain's state changes with its type, hook, priority, policy and rules, and a dormant table is told",
   () => {
     const words = ["-n", "sh", "-c", 'nft -f - && exec "$0" -e "$1"', process.execPath, STATES];

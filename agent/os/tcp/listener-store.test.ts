@@ -1,7 +1,8 @@
-import { afterAll, expect, test } from "bun:test";
+import { afterAll, describe, expect, test } from "bun:test";
 import { createSocket } from "node:dgram";
 import { readFileSync } from "node:fs";
 import { connect } from "node:net";
+import { isSkipped, NEEDS_ROOT } from "../../../test/support/base/skip.ts";
 import { closeLeftBehind } from "../loop/leaked-fds.ts";
 import { Loop } from "../loop/loop.ts";
 import { localEnd } from "../loop/socket.ts";
@@ -155,7 +156,7 @@ function hungUp(fd: number): boolean {
 const EPOLLHUP = 0x10;
 
 // CI is root; without, no socket is transparent.
-if (process.getuid?.() === 0) {
+describe.skipIf(isSkipped("transparent sockets", NEEDS_ROOT))("transparent sockets", () => {
   test("datagrams that come while the process is away wait, and are read by the next one, in their order", async () => {
     const first = store();
     const fd = first.store.open(datagramsOf, "127.0.0.1", 0, openTransparent);
@@ -219,4 +220,4 @@ if (process.getuid?.() === 0) {
     first.loop.libc.close(fd);
     first.loop.libc.close(managers);
   });
-} else console.error("SKIPPED datagrams of kept listeners: only root opens transparent sockets");
+});

@@ -1,12 +1,14 @@
 // Cases of `npm run bench:control` with real servers over a real Consul. These tests assert counts, never times.
+
 import { expect } from "bun:test";
 import { run } from "../../../cli/demo/lab/shell.ts";
 import type { Figure } from "../../bench/control/figures.ts";
 import { fullTierTest } from "../../support/base/full-tier.ts";
+import { isSkipped, NEEDS_PRIVILEGES } from "../../support/base/skip.ts";
 
 const EXECUTABLE = process.env["IRONMESH_EXECUTABLE"] ?? "dist/meshctl";
 const TIMEOUT_MS = 600_000;
-const test = fullTierTest(process.getuid?.() === 0);
+const test = fullTierTest(!isSkipped("lost servers", NEEDS_PRIVILEGES));
 
 /** `of` returns a measure's value in each case. `log` explains a failure. */
 async function bench(options: string) {

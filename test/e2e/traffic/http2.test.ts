@@ -1,8 +1,10 @@
 // HTTP/2 with peers that nobody here wrote: curl, and Node's own client and server (nghttp2), through two data planes on real sockets.
+
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
 import { fileURLToPath } from "node:url";
+import { isSkipped, needsProgram } from "../../support/base/skip.ts";
 
 setDefaultTimeout(60_000);
 
@@ -136,24 +138,41 @@ test("200 requests at once with content and trailers come to the app and back, w
   }
 });
 
-test("curl is answered over HTTP/1.1 and HTTP/2, by apps of either, also with much content", async () => {
-  for (const [kind, spoken] of [
-    ["http1", "1.1"],
-    ["http2", "2.0"],
-  ] as const) {
-    for (const version of ["--http1.1", "--http2-prior-knowledge"]) {
-      const url = `http://127.0.0.1:${port[kind]}`;
-      const head = await output("curl", ["-s", version, "-o", "/dev/null", "-D", "-", `${url}/a`]);
-      expect(head).toStartWith(version === "--http1.1" ? "HTTP/1.1 200" : "HTTP/2 200");
-      expect(head.toLowerCase()).toContain(`x-spoken: ${spoken}\r\n`);
-      const format = ["-o", "/dev/null", "-w", "%{size_download} %{http_code}"];
-      const big = await output("curl", ["-s", version, ...format, `${url}/big/5000000`]);
-      expect(big).toBe("5000000 200");
-      const sent = await output("curl", ["-s", version, "--data-binary", `@${PAIR}`, `${url}/up`]);
-      expect(JSON.parse(sent)).toMatchObject({ url: "/up", method: "POST" });
+test.skipIf(isSkipped("curl as a client", needsProgram("curl")))(
+  "curl is answered over HTTP/1.1 and HTTP/2, by apps of either, also with much content",
+  async () => {
+    for (const [kind, spoken] of [
+      ["http1", "1.1"],
+      ["http2", "2.0"],
+    ] as const) {
+      for (const version of ["--http1.1", "--http2-prior-knowledge"]) {
+        const url = `http://127.0.0.1:${port[kind]}`;
+        const head = await output("curl", [
+          "-s",
+          version,
+          "-o",
+          "/dev/null",
+          "-D",
+          "-",
+          `${url}/a`,
+        ]);
+        expect(head).toStartWith(version === "--http1.1" ? "HTTP/1.1 200" : "HTTP/2 200");
+        expect(head.toLowerCase()).toContain(`x-spoken: ${spoken}\r\n`);
+        const format = ["-o", "/dev/null", "-w", "%{size_download} %{http_code}"];
+        const big = await output("curl", ["-s", version, ...format, `${url}/big/5000000`]);
+        expect(big).toBe("5000000 200");
+        const sent = await output("curl", [
+          "-s",
+          version,
+          "--data-binary",
+          `@${PAIR}`,
+          `${url}/up`,
+        ]);
+        expect(JSON.parse(sent)).toMatchObject({ url: "/up", method: "POST" });
+      }
     }
-  }
-});
+  },
+);
 
 test("HEAD, and requests that the grammar refuses, are answered", async () => {
   const url = `http://127.0.0.1:${port.http1}/big/100`;

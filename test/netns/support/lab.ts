@@ -1,4 +1,5 @@
 // Two hosts as network namespaces, joined by one cable, made and removed by the test that uses them.
+
 import { type ChildProcess, spawn, spawnSync } from "node:child_process";
 import { chownSync, existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -7,6 +8,7 @@ import { createInterface } from "node:readline";
 import { hostRunner, type Runner } from "../../../agent/os/process/exec.ts";
 import type { HolderPlace } from "../../../agent/redirect/guard/owner-process.ts";
 import { PublicPlace } from "../../support/base/public-dir.ts";
+import { NEEDS_PRIVILEGES } from "../../support/base/skip.ts";
 
 export const AGENT_UID = 54_242;
 export const HOST = { ip: "10.77.1.1", ip6: "fd77:1::1" };
@@ -19,7 +21,7 @@ const isThere = (program: string): boolean =>
 
 /** Why these tests cannot run here; undefined: they can. */
 export function whyNot(): string | undefined {
-  if (process.getuid?.() !== 0) return "needs root for network namespaces: run as root";
+  if (NEEDS_PRIVILEGES !== undefined) return NEEDS_PRIVILEGES;
   const missing = needed.filter((program) => !isThere(program));
   if (missing.length > 0) return `needs ${missing.join(", ")}: npm run setup installs them`;
   const made = spawnSync("ip", ["netns", "add", `im-rd-probe-${process.pid}`]);

@@ -1,6 +1,7 @@
 // A small lab for tests with real agents: hosts a and b, each a network namespace with a cable to host c, which is a switch and a host
 // of its own. Every host has an ordinary resolv.conf that names a resolver on c. Names carry this process's id: what a killed run
 // left is known as nobody's and removed by the next.
+
 import { type ChildProcess, spawn, spawnSync } from "node:child_process";
 import {
   chmodSync,
@@ -14,6 +15,7 @@ import {
 import { missingRequirements } from "../../../cli/demo/lab/requirements.ts";
 import { type Finished, run, runOrThrow } from "../../../cli/demo/lab/shell.ts";
 import { PublicPlace } from "../base/public-dir.ts";
+import { NEEDS_PRIVILEGES } from "../base/skip.ts";
 import { Remote } from "./remote.ts";
 
 export type HostName = "a" | "b" | "c";
@@ -24,8 +26,8 @@ export const PREFIX = "im-e2e-";
 
 /** Skips aloud; where CI runs, a skipped test is a failed one. */
 export async function canRun(suite: string): Promise<boolean> {
-  const missing = await missingRequirements();
-  for (const program of ["curl", "node"])
+  const missing = NEEDS_PRIVILEGES ? [NEEDS_PRIVILEGES] : await missingRequirements();
+  for (const program of NEEDS_PRIVILEGES ? [] : ["curl", "node"])
     if (spawnSync("sh", ["-c", `command -v ${program}`]).status !== 0)
       missing.push(`The tests need ${program}: npm run setup installs it.`);
   if (missing.length === 0) return true;
