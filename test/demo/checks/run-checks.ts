@@ -1,0 +1,150 @@
+// `npm start -- --check`: the demo's story unattended. One line a step; all of them must hold.
+
+import colors from "picocolors";
+import type { Demo, MakeDemo } from "../../../cli/demo/lab/demo.ts";
+import type { Progress } from "../../../cli/demo/lab/progress.ts";
+import { pathOf } from "../../../cli/demo/lab/requirements.ts";
+import { logPath } from "../../../cli/demo/lab/run-directory.ts";
+import { IS_ROOTLESS } from "../../../cli/demo/parts/privileges.ts";
+import { Capture } from "../capture.ts";
+import { installHelpers } from "../helpers.ts";
+import { rootlessAuthorization, rootlessMtls } from "../rootless-steps.ts";
+import { agentDeath } from "./agent-death.ts";
+import { authority } from "./authority.ts";
+import { authorization } from "./authorization.ts";
+import { canary } from "./canary.ts";
+import { endUsers } from "./end-users.ts";
+import { fairShares } from "./fair-shares.ts";
+import { membership } from "./membership.ts";
+import { onConsul } from "./on-consul.ts";
+import { peerAuthentication } from "./peer-authentication.ts";
+import { powerLoss } from "./power-loss.ts";
+import { removal } from "./removal.ts";
+import { rotation } from "./rotation.ts";
+import type { Effort, Step } from "./step.ts";
+import { upgrade } from "./upgrade.ts";
+import { wire } from "./wire.ts";
+import { withoutServer } from "./without-server.ts";
+
+const STEPS: readonly Step[] = [
+  membership,
+  IS_ROOTLESS ? rootlessMtls : wire,
+  canary,
+  peerAuthentication,
+  IS_ROOTLESS ? rootlessAuthorization : authorization,
+  powerLoss,
+  withoutServer,
+  rotation,
+  agentDeath,
+  upgrade,
+  fairShares,
+  endUsers,
+  authority,
+  removal,
+  onConsul,
+];
+export const STEP_NUMBERS: readonly number[] = STEPS.map(({ number }) => number);
+
+/** Steps that cannot run in this process, with the reason. */
+const SKIPPED: ReadonlyMap<number, string> = new Map(
+  IS_ROOTLESS
+    ? [
+        [powerLoss.number, "it disconnects a host's network interface"],
+        [agentDeath.number, "it tests the firewall rules"],
+        [upgrade.number, "it replaces the executable by a bind mount"],
+        [removal.number, "it removes the redirect"],
+        [onConsul.number, "it runs Consul in a network namespace"],
+      ]
+    : [],
+);
+
+/** A demo of its own, after the others. */
+const APART: readonly Step[] = [onConsul];
+
+export const needsConsul = (parts: readonly number[]): boolean =>
+  parts.includes(onConsul.number) && !SKIPPED.has(onConsul.number);
+
+export interface CheckOptions {
+  readonly registry: "embedded" | "consul";
+  readonly parts: readonly number[];
+  readonly slack: number;
+  readonly effort: Effort;
+}
+
+/** The process's exit code. */
+export async function runChecks(
+  makeDemo: MakeDemo,
+  progress: Progress,
+  { registry, parts, slack, effort }: CheckOptions,
+): Promise<number> {
+  for (const [number, reason] of SKIPPED)
+    if (parts.includes(number)) progress.line(`skipped ${number}, which needs root: ${reason}`);
+  const steps = STEPS.filter(({ number }) => parts.includes(number) && !SKIPPED.has(number));
+  if (steps.length === 0) {
+    progress.line(colors.red("none of the selected steps can run in rootless mode"));
+    return 1;
+  }
+  const together = steps.filter((step) => !APART.includes(step));
+  const apart = steps.filter((step) => APART.includes(step));
+  const reader = parts.find((part) => [...NEEDS_CAPTURE, agentDeath.number].includes(part));
+  if (!IS_ROOTLESS && reader !== undefined && pathOf("tcpdump") === undefined)
+    throw new Error(`step ${reader} reads packets with tcpdump: apt-get install -y tcpdump`);
+  let failed = 0;
+  if (together.length > 0) {
+    const demo = makeDemo(registry);
+    failed += await runSteps(demo, progress, { steps: together, slack, effort });
+    if (demo.lab.isDown) return 1; // interrupted
+    // Both have the same addresses and names.
+    if (apart.length > 0) await demo.stop();
+  }
+  if (apart.length > 0)
+    failed += await runSteps(makeDemo("consul"), progress, { steps: apart, slack, effort });
+  const total = (progress.elapsedMs() / 1000).toFixed(1);
+  progress.line(
+    failed === 0
+      ? colors.green(`all ${steps.length} steps hold, ${total} s in all`)
+      : colors.red(`${failed} of ${steps.length} steps do not hold, ${total} s in all`),
+  );
+  return failed === 0 ? 0 : 1;
+}
+
+const NEEDS_CAPTURE: readonly number[] = [wire.number, onConsul.number];
+
+interface Run {
+  readonly steps: readonly Step[];
+  readonly slack: number;
+  readonly effort: Effort;
+}
+
+/** How many do not hold. */
+async function runSteps(demo: Demo, progress: Progress, run: Run): Promise<number> {
+  const { steps, slack, effort } = run;
+  const isCaptured = !IS_ROOTLESS && steps.some(({ number }) => NEEDS_CAPTURE.includes(number));
+  let capture: Capture | undefined;
+  const beganMs = progress.elapsedMs();
+  const url = await demo.start(async () => {
+    await installHelpers();
+    if (isCaptured) capture = await Capture.start(demo.lab, logPath("capture"));
+  });
+  const startedMs = progress.elapsedMs() - beganMs;
+  const on = demo.consul === undefined ? "" : " on Consul";
+  progress.line(
+    `five hosts and the bookstore${on}: first page after ${(startedMs / 1000).toFixed(1)} s`,
+  );
+  let failed = 0;
+  for (const step of steps) {
+    if (demo.lab.isDown) break; // interrupted
+    const sinceMs = progress.elapsedMs();
+    const say = (text: string): void => progress.step(`step ${step.number}: ${text}`);
+    const outcome = await step.run({ demo, url, capture, slack, effort, say }).then(
+      (figures) => `${colors.green("ok")} ${step.number} ${step.claim}: ${figures}`,
+      (cause: unknown) => {
+        failed += 1;
+        return `${colors.red("NOT OK")} ${step.number} ${step.claim}: ${cause instanceof Error ? cause.message : String(cause)}`;
+      },
+    );
+    progress.line(`${outcome} (${((progress.elapsedMs() - sinceMs) / 1000).toFixed(1)} s)`);
+  }
+  if (failed > 0) demo.keepLogs();
+  return failed;
+}
