@@ -153,10 +153,8 @@
   changed_when: mesh_agent_units is changed
 
 - name: Install the configuration
-  ansible.builtin.copy:
-    content: |
-      # Written by Ansible: change mesh_agent_options instead.
-      {{ mesh_agent_options | join('\n') }}
+  ansible.builtin.template:
+    src: agent.conf.j2
     dest: /etc/ironmesh/agent.conf
     owner: root
     group: root

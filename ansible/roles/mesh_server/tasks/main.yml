@@ -61,10 +61,8 @@
   when: not ansible_check_mode
 
 - name: Install the configuration
-  ansible.builtin.copy:
-    content: |
-      # Written by Ansible: change mesh_server_options instead.
-      {{ mesh_server_options | join('\n') }}
+  ansible.builtin.template:
+    src: server.conf.j2
     dest: /etc/ironmesh/server.conf
     owner: root
     group: root
