@@ -215,7 +215,7 @@
   changed_when: (mesh_agent_grant.stdout | from_json).isChanged
   when:
     - not ansible_check_mode
-    - mesh_agent_service_accounts or mesh_agent_exclusive_service_accounts
+    - mesh_agent_service_accounts | length > 0 or mesh_agent_exclusive_service_accounts | bool
 
 # Only for the next boot: from now on the agent keeps the rules itself.
 - name: Enable the redirect at boot
