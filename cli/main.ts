@@ -9,7 +9,7 @@ import { TAKEN_OUT, withoutToken } from "./shown-token.ts";
 const PROGRAMS: Programs = {
   agent: async (options) => (await import("../agent/main.ts")).runAgent(options),
   server: async (options) => (await import("../registry/main.ts")).runServer(options),
-  checkSources: async (file) => (await import("../registry/main.ts")).readSources(file),
+  checkServer: async (options) => (await import("../registry/main.ts")).loadServerConfig(options),
   migrate: async (options) => (await import("../registry/main.ts")).migrateServer(options),
   join: async (token, stateDir, choice) => {
     const { joinHost } = await import("../agent/control/identity/join.ts");

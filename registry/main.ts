@@ -1,6 +1,7 @@
 // `meshctl server`: options in, a running config server out, until SIGTERM or SIGINT.
 
 import { existsSync } from "node:fs";
+import { isTrustDomain } from "../agent/api/schema/spiffe.ts";
 import { SERVER_GOSSIP_PORT } from "../agent/api/session/gossip.ts";
 import { SERVER_PORT } from "../agent/api/session/session.ts";
 import { LineLog, type LogLevel } from "../agent/base/log.ts";
@@ -8,7 +9,8 @@ import { ServiceLife } from "../agent/control/admin/systemd-status.ts";
 import { Notifier, openServiceManager } from "../agent/os/process/sd-notify.ts";
 import { systemClock, systemTimers } from "../agent/os/sys/clock.ts";
 import { collectOnGrowth } from "../agent/os/sys/memory.ts";
-import { startRegistry } from "./registry.ts";
+import { isHost, splitAdvertised } from "./http/server-names.ts";
+import { type RegistryConfig, startRegistry } from "./registry.ts";
 import type { Moved } from "./store/migrate.ts";
 
 export interface ServerOptions {
@@ -49,24 +51,8 @@ export async function runServer(options: ServerOptions): Promise<number> {
     process.once("SIGTERM", () => resolve());
     process.once("SIGINT", () => resolve());
   });
-  const registry = await startRegistry(
-    {
-      stateDir: options.stateDir,
-      listen: parseListen(options.listen ?? `[::]:${SERVER_PORT}`),
-      advertise: options.advertise ?? [],
-      trustDomain: options.trustDomain ?? TRUST_DOMAIN_DEFAULT,
-      ...(options.outboundPolicy === undefined ? {} : { outboundPolicy: options.outboundPolicy }),
-      isNewEpoch: options.isNewEpoch ?? false,
-      ...(options.certificateLifetimeMs === undefined
-        ? {}
-        : { certificateLifetimeMs: options.certificateLifetimeMs }),
-      ...(options.returnGraceMs === undefined ? {} : { returnGraceMs: options.returnGraceMs }),
-      ...(options.registry === "consul" ? { consul: consulOf(options) } : {}),
-      ...(options.sources === undefined ? {} : { sources: await readSources(options.sources) }),
-      gossipPort: SERVER_GOSSIP_PORT,
-    },
-    { clock, timers: systemTimers(), log },
-  );
+  const config = await loadServerConfig(options);
+  const registry = await startRegistry(config, { clock, timers: systemTimers(), log });
   const collections = collectOnGrowth(systemTimers());
   const newOperator = `none here; as root: meshctl operator create NAME --state-dir ${options.stateDir}`;
   process.stdout.write(
@@ -92,6 +78,36 @@ export async function runServer(options: ServerOptions): Promise<number> {
   await registry.close();
   life.end();
   return 0;
+}
+
+/**
+ * Validates the options and the files that they name. The start and `--check-config` both use it, so they cannot disagree.
+ * It opens no socket and does not touch the state directory. Rejects with an error that names the option.
+ */
+export async function loadServerConfig(options: ServerOptions): Promise<RegistryConfig> {
+  const { advertise = [], trustDomain = TRUST_DOMAIN_DEFAULT, sources } = options;
+  const listen = parseListen(options.listen ?? `[::]:${SERVER_PORT}`);
+  for (const name of advertise) splitAdvertised(name);
+  if (!isTrustDomain(trustDomain))
+    throw new Error(`--trust-domain ${trustDomain}: use only a-z, 0-9, ".", "-" and "_"`);
+  const consul = options.registry === "consul" ? consulOf(options) : undefined;
+  if (consul !== undefined)
+    (await import("./store/open-consul.ts")).openConsulClient(consul).close();
+  return {
+    stateDir: options.stateDir,
+    listen,
+    advertise,
+    trustDomain,
+    ...(options.outboundPolicy === undefined ? {} : { outboundPolicy: options.outboundPolicy }),
+    isNewEpoch: options.isNewEpoch ?? false,
+    ...(options.certificateLifetimeMs === undefined
+      ? {}
+      : { certificateLifetimeMs: options.certificateLifetimeMs }),
+    ...(options.returnGraceMs === undefined ? {} : { returnGraceMs: options.returnGraceMs }),
+    ...(consul === undefined ? {} : { consul }),
+    ...(sources === undefined ? {} : { sources: await readSources(sources) }),
+    gossipPort: SERVER_GOSSIP_PORT,
+  };
 }
 
 /** Rejects with an error that names the line of each mistake. */
@@ -142,7 +158,7 @@ function serviceLife(): ServiceLife {
 export function parseListen(text: string): { address: string; port: number } {
   const [, host6, host, port] = /^(?:\[([0-9a-fA-F:.]+)\]|([^:[\]]+)):(\d{1,5})$/.exec(text) ?? [];
   const address = host6 ?? host;
-  if (address === undefined || Number(port) > 65_535) {
+  if (address === undefined || !isHost(address) || Number(port) > 65_535) {
     throw new Error(`--listen ${text}: write ADDRESS:PORT, such as 0.0.0.0:${SERVER_PORT}`);
   }
   return { address, port: Number(port) };

@@ -213,7 +213,7 @@ export function parseAgentOptions(words: readonly string[]): AgentOptions {
   return options;
 }
 
-/** Throws what the agent would throw; says nothing of the host. */
+/** Validates a configuration file with the parser that the agent's start uses. It does not inspect the host. */
 export const checkAgentConfig = (path: string): void => void parseAgentOptions(["--config", path]);
 
 function withConfig(words: readonly string[]): Given {
@@ -289,11 +289,19 @@ function parseGiven(given: Given): Omit<AgentOptions, "words"> {
 
 const placesOf = (one: (name: string) => string | undefined) => ({
   stateDir: one("state-dir") ?? STATE_DIR,
-  adminSocket: one("admin-socket") ?? ADMIN_SOCKET,
-  containersSocket: one("containers-socket") ?? CONTAINERS_SOCKET,
+  adminSocket: socketPath("admin-socket", one("admin-socket") ?? ADMIN_SOCKET),
+  containersSocket: socketPath("containers-socket", one("containers-socket") ?? CONTAINERS_SOCKET),
   adminGroup: one("admin-group"),
   logDir: one("log-dir") ?? LOG_DIR,
 });
+
+/** The size of sun_path without its terminating zero (unix(7)). */
+const SOCKET_PATH_BYTES_MAX = 107;
+
+function socketPath(name: string, path: string): string {
+  if (path !== "" && Buffer.byteLength(path) <= SOCKET_PATH_BYTES_MAX) return path;
+  throw usage(`--${name} must be a path of 1 to ${SOCKET_PATH_BYTES_MAX} bytes`);
+}
 
 function httpOptions(one: (name: string) => string | undefined): AgentOptions["http"] {
   const within = (name: string, usual: number, min: number, max: number): number =>
@@ -354,8 +362,8 @@ function oneOf<const T extends string>(name: string, text: string, known: readon
 function parseAddressPort(text = `127.0.0.1:${METRICS_PORT}`): [address: string, port: number] {
   const [, host6, host, port] = /^(?:\[([^\]]+)\]|([^:]+)):([0-9]{1,5})$/.exec(text) ?? [];
   const address = host6 ?? host;
-  if (address === undefined || port === undefined)
-    throw usage(`--metrics must be ADDRESS:PORT, not ${JSON.stringify(text)}`);
+  if (address === undefined || port === undefined || ipFamily(address) === 0)
+    throw usage(`--metrics must be ADDRESS:PORT with an IP address, not ${JSON.stringify(text)}`);
   return [address, number("metrics", port, 0, 65_535)];
 }
 

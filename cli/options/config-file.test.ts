@@ -1,5 +1,5 @@
 import { afterAll, expect, test } from "bun:test";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { chmodSync, existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { meshctl } from "../../test/support/base/cli-terminal.ts";
@@ -67,6 +67,9 @@ const REFUSED: readonly [name: string, text: string, says: string][] = [
   ["another file", "config /etc/other.conf", "cannot name another"],
   ["exclusions that would be ignored", "exclude-port 22", "--mode all"],
   ["an exclusion that is no block", "mode all\nexclude-cidr 10.0.0.0/40", "10.0.0.0/40"],
+  ["a host name as the metrics address", "metrics localhost:15020", "IP address"],
+  ["a socket path that is too long", `admin-socket /${"a".repeat(107)}`, "1 to 107 bytes"],
+  ["two options joined by a literal \\n", "log-dir /var/log/a\\nno-dns", ":1: the line contains"],
 ];
 for (const [name, text, says] of REFUSED) {
   test(`--check-config refuses ${name}, with exit code 2`, async () => {
@@ -84,6 +87,42 @@ test("--check-config starts nothing: not the agent, not the server", async () =>
   expect(wrong.exitCode).toBe(2);
   expect(wrong.err).toContain("advertize");
   expect((await meshctl(["server", "--check-config", join(directory, "none")])).exitCode).toBe(2);
+});
+
+const openToken = join(directory, "open-token");
+writeFileSync(openToken, "secret\n");
+chmodSync(openToken, 0o644);
+const CONSUL = "registry consul\n";
+const SERVER_REJECTS: readonly [name: string, text: string, message: string, exitCode: number][] = [
+  ["two options joined by a literal \\n", "advertise a\\nregistry consul", ":1: the line", 2],
+  ["two advertised names on one line", "advertise a.example b.example", "--advertise", 2],
+  ["an advertised port above 65535", "advertise a.example:65536", "--advertise", 2],
+  ["a listen address without a port", "listen 10.0.0.5", "--listen", 2],
+  ["a listen address with a space", "listen my host:15010", "--listen", 2],
+  ["a trust domain that SPIFFE forbids", "trust-domain Mesh/Local", "--trust-domain", 2],
+  ["a Consul address without a scheme", `${CONSUL}consul-address c:8500`, "--consul-address", 2],
+  ["a world-readable Consul token", `${CONSUL}consul-token-file ${openToken}`, "chmod 600", 2],
+  ["a missing Consul token", `${CONSUL}consul-token-file /no/token`, "/no/token", 1],
+  ["a missing Consul CA", `${CONSUL}consul-address https://c\nconsul-ca-file /no/ca`, "/no/ca", 1],
+  ["a missing sources file", "sources /no/sources.yaml", "/no/sources.yaml", 2],
+];
+for (const [name, text, message, exitCode] of SERVER_REJECTS) {
+  test(`the server's --check-config and its start both reject ${name}`, async () => {
+    const checked = await meshctl(["server", "--check-config", file(text)]);
+    expect(checked.err).toContain(message);
+    expect(checked.exitCode).toBe(exitCode);
+    expect(await meshctl(["server", "--config", file(text)])).toEqual(checked);
+  });
+}
+
+test("the server's --check-config validates the command line too, and creates no state", async () => {
+  const stateDir = join(directory, "state");
+  const path = file(`state-dir ${stateDir}\nadvertise [::1]:443\nadvertise a.example\n${CONSUL}`);
+  const check = (...args: string[]) => meshctl(["server", "--check-config", path, ...args]);
+  expect(await check()).toMatchObject({ exitCode: 0, err: "" });
+  expect(existsSync(stateDir)).toBe(false);
+  expect((await check("--listen", "nowhere")).exitCode).toBe(2);
+  expect((await check("--config", path)).exitCode).toBe(2);
 });
 
 test("the server's file of options yields to its command line, option by option", async () => {

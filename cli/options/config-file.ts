@@ -23,6 +23,12 @@ export function wordsOfConfigFile(path: string): string[] {
           `${path}:${index + 1}: ${JSON.stringify(line.slice(0, 80))} is no option`,
           "write `name value`, as on the command line without the dashes, or `# a comment`",
         );
+      // A template that fails to expand its line breaks would otherwise hide options inside a path or a name.
+      if (line.includes("\\n"))
+        throw usage(
+          `${path}:${index + 1}: the line contains a literal \\n`,
+          "write each option on its own line",
+        );
       if (name === "config" || name === "check-config")
         throw usage(`${path}:${index + 1}: a file of options cannot name another one`);
       return value === undefined ? [`--${name}`] : [`--${name}=${value}`];

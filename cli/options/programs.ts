@@ -63,8 +63,8 @@ export interface Programs {
   /** Each resolves when it was stopped. */
   agent(options: AgentOptions): Promise<void>;
   server(options: ServerOptions): Promise<number>;
-  /** Rejects when the server would not start with this `--sources` file. */
-  checkSources?(file: string): Promise<unknown>;
+  /** Rejects when the server would not start with these options. */
+  checkServer(options: ServerOptions): Promise<unknown>;
   /** Moves the mesh of the embedded store to Consul. */
   migrate(options: ServerOptions): Promise<Moved>;
   /** `choice` is for group tokens: see NameChoice in agent/control/identity/join.ts. */

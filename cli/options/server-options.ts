@@ -1,9 +1,9 @@
 // The words after `meshctl server`, on a command line or in a file of options.
 import { Command, InvalidArgumentError, Option } from "commander";
 import { durationMs, parseDuration } from "../../agent/api/schema/duration.ts";
-import { usage } from "../base/failure.ts";
+import { CommandFailure, usage } from "../base/failure.ts";
 import { wordsOfConfigFile } from "./config-file.ts";
-import type { ServerOptions } from "./programs.ts";
+import type { Programs, ServerOptions } from "./programs.ts";
 
 export const SERVER_STATE_DIR = "/var/lib/ironmesh/server";
 
@@ -17,21 +17,34 @@ interface Given
   readonly returnGrace?: string;
 }
 
-/** Throws what the server would throw; says nothing of the host. */
-export function checkServerConfig(path: string): Pick<ServerOptions, "sources"> {
-  const options = optionsIn(path);
-  refuseStrayConsulOptions(options);
-  return options;
-}
-
 interface Parsed extends Given {
   readonly config?: string;
   readonly checkConfig?: string;
 }
 
-/** Options of a command line and the file that it names. The command line wins, then the file, then the defaults. */
-export function serverOptionsOf(command: Command): ServerOptions {
-  const { config, checkConfig: _, ...given } = command.opts<Parsed>();
+/**
+ * Parses and validates the server's options. The start, `--check-config`, `install` and `migrate` all use it.
+ * Invalid options exit with code 2, so systemd does not restart the server.
+ * An unreadable Consul token or CA file exits with code 1, because the file may appear later.
+ */
+export async function serverOptionsOf(
+  command: Command,
+  programs: Programs,
+): Promise<ServerOptions> {
+  const options = mergeOptions(command);
+  await programs.checkServer(options).catch((cause: Error & { readonly next?: string }) => {
+    if (!("syscall" in cause)) throw usage(cause.message, cause.next);
+    throw new CommandFailure(
+      `cannot read a file for Consul: ${cause.message}`,
+      "check --consul-token-file and --consul-ca-file",
+    );
+  });
+  return options;
+}
+
+/** The command line overrides the configuration file, which overrides the defaults. */
+function mergeOptions(command: Command): ServerOptions {
+  const { checkConfig, config = checkConfig, ...given } = command.opts<Parsed>();
   const fromFile = config === undefined ? {} : optionsIn(config);
   const isDefault = (name: string): boolean => command.getOptionValueSource(name) === "default";
   const typed = Object.entries(given).filter(([name]) => !(isDefault(name) && name in fromFile));

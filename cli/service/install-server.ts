@@ -58,9 +58,7 @@ function refuse(lines: readonly string[]): void {
 
 /** Only its owner may read the file of Consul's token, so the service must own it. */
 function refuseSecret(file: string): void {
-  const owner = statSync(file, { throwIfNoEntry: false })?.uid;
-  if (owner === undefined)
-    throw new CommandFailure(`there is no file ${file}`, "write Consul's token into it, mode 600");
+  const owner = statSync(file).uid;
   if (`${owner}` === run("id", "-u", SERVER_USER).out) return;
   throw new CommandFailure(
     `the service could not read ${file}: it runs as ${SERVER_USER}`,

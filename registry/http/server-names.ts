@@ -50,13 +50,18 @@ export class ServerNames {
   }
 }
 
-/** HOST, HOST:PORT, ADDRESS, ADDRESS:PORT, [ADDRESS6]:PORT or a bare IPv6 address; https:// may stand before it. */
-function splitAdvertised(advertised: string): { host: string; port: number | undefined } {
+/** Whether the text is an IP address or a DNS name. */
+export const isHost = (text: string): boolean =>
+  isIP(text) !== 0 || (text.length <= 253 && /^[\w-]{1,63}(?:\.[\w-]{1,63})*\.?$/.test(text));
+
+/** Throws unless the text is HOST, HOST:PORT, ADDRESS, ADDRESS:PORT, [ADDRESS6]:PORT or a bare IPv6 address; https:// may stand before it. */
+export function splitAdvertised(advertised: string): { host: string; port: number | undefined } {
   const text = advertised.replace(/^https:\/\//, "").replace(/\/$/, "");
   if (isIP(text) === 6) return { host: text, port: undefined };
   const [, host6, host, port] = /^(?:\[([^\]]+)\]|([^:]+))(?::(\d{1,5}))?$/.exec(text) ?? [];
   const name = host6 ?? host;
-  if (name === undefined)
+  const isPort = port === undefined || (Number(port) >= 1 && Number(port) <= 65_535);
+  if (name === undefined || !isHost(name) || !isPort)
     throw new Error(`--advertise ${advertised}: write a name or an address, perhaps with :PORT`);
   return { host: name, port: port === undefined ? undefined : Number(port) };
 }

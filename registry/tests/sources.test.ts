@@ -144,7 +144,7 @@ test("`--check-config` names the line of a mistake in the sources file", async (
     "sources:\n  - name: a\n    mesos:\n      addresses: [zk://m:2181]\n",
   );
   const words = ["server", "--check-config", write("server.conf", `sources ${sources}\n`)];
-  const { exitCode, err } = await meshctl(words, { programs: { checkSources: readSources } });
+  const { exitCode, err } = await meshctl(words);
   expect(exitCode).toBe(2);
   expect(err).toContain("wrong.yaml:4: sources[0].mesos.addresses[0] must be http://HOST:PORT");
 });

@@ -18,7 +18,8 @@ export const hostIdentity = (trustDomain: string, host: string): string =>
 export const serverIdentity = (trustDomain: string): string =>
   spiffeIdOf({ trustDomain, namespace: SYSTEM_NAMESPACE, serviceAccount: "config-server" });
 
-const TRUST_DOMAIN = /^[a-z0-9._-]{1,255}$/;
+/** SPIFFE-ID.md 2.1. */
+export const isTrustDomain = (text: string): boolean => /^[a-z0-9._-]{1,255}$/.test(text);
 const SEGMENT = /^[a-zA-Z0-9._-]{1,253}$/;
 
 /** Refuses everything but our own form: other paths are valid SPIFFE IDs but nobody in this mesh. */
@@ -27,7 +28,7 @@ export function parseSpiffeId(text: string): Result<MeshIdentity, string> {
   const [trustDomain = "", ns, namespace = "", sa, serviceAccount = "", ...rest] = text
     .slice(9)
     .split("/");
-  if (!TRUST_DOMAIN.test(trustDomain))
+  if (!isTrustDomain(trustDomain))
     return err("trust domain has characters that SPIFFE does not allow");
   if (ns !== "ns" || sa !== "sa" || rest.length > 0)
     return err("path is not /ns/NAMESPACE/sa/ACCOUNT");

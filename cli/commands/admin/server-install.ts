@@ -12,14 +12,14 @@ import {
 import { installServer } from "../../service/install-server.ts";
 import { SERVER_CONFIG } from "../../service/unit-files.ts";
 
-export const addServerInstall: AddCommand = (server, { terminal }) => {
+export const addServerInstall: AddCommand = (server, { programs, terminal }) => {
   const command = addServerOptions(server.command("install"))
     .summary("install the config server as a service and start it")
     .description(
       `As root on a systemd host: installs this executable, the server's unit and its user, writes the given options to ${SERVER_CONFIG}, and starts the server. Run it again after an upgrade.`,
     )
-    .action((_, own: Command) => {
-      const { stateDir, isNewEpoch, consulTokenFile } = serverOptionsOf(own);
+    .action(async (_, own: Command) => {
+      const { stateDir, isNewEpoch, consulTokenFile } = await serverOptionsOf(own, programs);
       if (stateDir !== SERVER_STATE_DIR)
         throw usage(
           `the service keeps its state in ${SERVER_STATE_DIR}`,

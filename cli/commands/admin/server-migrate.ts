@@ -14,7 +14,7 @@ export const addServerMigrate: AddCommand = (server, { programs, terminal }) => 
     .action(async (_, own: Command) => {
       if (typedLines(own).length === 0 && existsSync(SERVER_CONFIG))
         own.setOptionValueWithSource("config", SERVER_CONFIG, "cli");
-      const options = serverOptionsOf(own);
+      const options = await serverOptionsOf(own, programs);
       const { version, resources, hosts } = await programs.migrate(options);
       terminal.out(
         `moved to Consul: version ${version} with ${resources} resources and ${hosts} hosts`,

@@ -1,12 +1,6 @@
-import type { Command } from "commander";
-import { usage } from "../../base/failure.ts";
+import { type Command, Option } from "commander";
 import { type AddCommand, examples } from "../../client/command-context.ts";
-import type { Programs } from "../../options/programs.ts";
-import {
-  addServerOptions,
-  checkServerConfig,
-  serverOptionsOf,
-} from "../../options/server-options.ts";
+import { addServerOptions, serverOptionsOf } from "../../options/server-options.ts";
 import { addServerInstall } from "./server-install.ts";
 import { addServerMigrate } from "./server-migrate.ts";
 
@@ -21,21 +15,18 @@ export const addServer: AddCommand = (program, around) => {
       "--config <file>",
       "read options from it first, one a line without the dashes; the command line wins",
     )
-    .option(
-      "--check-config <file>",
-      "say whether the server would take this file of options, and start nothing",
+    .addOption(
+      new Option(
+        "--check-config <file>",
+        "validate a configuration file as the start would, then exit",
+      ).conflicts("config"),
     )
     // Options behind the name of a subcommand belong to the subcommand.
     .enablePositionalOptions()
     .action(async ({ checkConfig }: { readonly checkConfig?: string }, own: Command) => {
-      if (checkConfig === undefined) {
-        const options = serverOptionsOf(own);
-        await checkSources(programs, options.sources);
-        setExitCode(await programs.server(options));
-        return;
-      }
-      await checkSources(programs, checkServerConfig(checkConfig).sources);
-      terminal.out(`${checkConfig} is a valid file of options`);
+      const options = await serverOptionsOf(own, programs);
+      if (checkConfig === undefined) setExitCode(await programs.server(options));
+      else terminal.out(`${checkConfig} is a valid file of options`);
     });
   examples(
     command,
@@ -47,11 +38,3 @@ export const addServer: AddCommand = (program, around) => {
   addServerInstall(command, around);
   addServerMigrate(command, around);
 };
-
-/** A wrong file is a wrong option: systemd does not restart the server for it. */
-async function checkSources(programs: Programs, file: string | undefined): Promise<void> {
-  if (file === undefined) return;
-  await programs.checkSources?.(file).catch((cause: Error & { readonly next?: string }) => {
-    throw usage(cause.message, cause.next);
-  });
-}

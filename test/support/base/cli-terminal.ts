@@ -14,6 +14,8 @@ const unexpected = (): Promise<never> => Promise.reject(new Error("not in this t
 const NO_PROGRAMS: Programs = {
   agent: unexpected,
   server: unexpected,
+  checkServer: async (options) =>
+    (await import("../../../registry/main.ts")).loadServerConfig(options),
   migrate: unexpected,
   join: unexpected,
   redirect: unexpected,
