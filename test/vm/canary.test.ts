@@ -3,12 +3,13 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { copyFileSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { join, resolve } from "node:path";
-import { run, runOrThrow } from "../../cli/demo/lab/shell.ts";
+import { join } from "node:path";
+import { Ansible, changesOf, sshVariables } from "../ansible/ansible.ts";
 import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
 import { callsOf } from "./support/calls.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { joinToken, REVIEWS_AND_CALLER, RUNTIME, shareRuntime } from "./support/mesh.ts";
+import { enableSsh } from "./support/ssh.ts";
 import { testPackages } from "./support/test-packages.ts";
 
 setDefaultTimeout(900_000);
@@ -24,6 +25,7 @@ const CANARY = "meshctl upgrade --canary --observe 20s --min-calls 10";
 
 const directory = mkdtempSync(join(tmpdir(), "im-canary-"));
 let hosts: Hosts;
+let ansible: Ansible;
 let a: Machine;
 let b: Machine;
 let c: Machine;
@@ -54,10 +56,7 @@ const canary = (more: string) => c.exec("sh", "-c", `${CANARY} ${more}`);
 /** Server on c, agents on a and b. Returns the number of changed tasks. */
 async function play(version: string): Promise<number> {
   const vars = {
-    ansible_user: "root",
-    ansible_ssh_private_key_file: join(directory, "key"),
-    ansible_ssh_common_args: "-o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null",
-    ansible_python_interpreter: "/usr/bin/python3",
+    ...sshVariables(join(directory, "key")),
     mesh_package: debOf(version),
     mesh_agent_hold_upgrades: true,
   };
@@ -65,16 +64,8 @@ async function play(version: string): Promise<number> {
   const agent = { ansible_host: ADDRESS.a, mesh_agent_service_accounts: ["default/reviews"] };
   const children = { mesh_server: server, mesh_agent: { hosts: { a: agent } } };
   await Bun.write(join(directory, "inventory.json"), JSON.stringify({ all: { vars, children } }));
-  const env = {
-    ANSIBLE_CONFIG: resolve("ansible/ansible.cfg"),
-    ANSIBLE_SSH_CONTROL_PATH_DIR: join(directory, "ssh"),
-    LC_ALL: "C.UTF-8",
-  };
-  const command = ["ansible-playbook", "-i", join(directory, "inventory.json"), "ansible/site.yml"];
-  const within = ["ip", "netns", "exec", hosts.namespaceOf("c")];
-  const { code, stdout, stderr } = await run([...within, ...command], { env, timeoutMs: 800_000 });
-  if (code !== 0) throw new Error(`${stdout.slice(-3_000)}${stderr}`);
-  return [...stdout.matchAll(/ changed=(\d+) /g)].reduce((sum, [, n]) => sum + Number(n), 0);
+  const result = await ansible.play(join(directory, "inventory.json"), "ironmesh.mesh.site");
+  return changesOf(result).reduce((sum, changed) => sum + changed, 0);
 }
 
 beforeAll(async () => {
@@ -85,11 +76,8 @@ beforeAll(async () => {
   [a, b, c] = (await Promise.all(
     (["a", "b", "c"] as const).map((name) => Machine.boot(name, hosts.namespaceOf(name))),
   )) as [Machine, Machine, Machine];
-  await runOrThrow(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", join(directory, "key")]);
-  for (const machine of [a, c]) {
-    machine.write("root/.ssh/authorized_keys", await Bun.file(join(directory, "key.pub")).text());
-    await machine.sh("ssh-keygen -A; systemctl unmask -q ssh; systemctl start ssh");
-  }
+  await enableSsh([a, c], join(directory, "key"));
+  ansible = await Ansible.install("newest", directory, hosts.namespaceOf("c"));
   shareRuntime(a);
   a.write("srv/app.js", APP);
   a.write("etc/systemd/system/reviews.service", APP_UNIT);

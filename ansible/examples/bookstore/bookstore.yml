@@ -1,15 +1,12 @@
 ---
-# From three bare hosts to a meshed bookstore: ansible-playbook -i inventory.yml examples/bookstore/bookstore.yml
-# The programs know nothing of the mesh; resources.yml says who they are.
-- name: Build the mesh
-  ansible.builtin.import_playbook: ../../site.yml
-
+# Installs a bookstore on three hosts, then the mesh: ansible-playbook -i inventory.yml bookstore.yml
+# The programs contain no code for the mesh. resources.yaml assigns their identities.
 - name: Run the bookstore's programs
   hosts: mesh_agent
   gather_facts: false
   become: true
   tasks:
-    - name: Make their users
+    - name: Create the users
       ansible.builtin.user:
         name: "{{ item.name }}"
         system: true
@@ -17,7 +14,7 @@
         shell: /usr/sbin/nologin
       loop: "{{ bookstore_programs }}"
 
-    - name: Make a place for their programs
+    - name: Create the directory
       ansible.builtin.file:
         path: /opt/bookstore
         state: directory
@@ -25,17 +22,16 @@
         group: root
         mode: "0755"
 
-    - name: Install their programs
+    - name: Install the code
       ansible.builtin.copy:
-        src: "{{ playbook_dir }}/../../../cli/demo/apps/{{ item.program }}.ts"
-        dest: "/opt/bookstore/{{ item.program }}.ts"
+        src: bookstore.py
+        dest: /opt/bookstore/bookstore.py
         owner: root
         group: root
         mode: "0644"
-      loop: "{{ bookstore_programs }}"
       notify: Restart the programs
 
-    - name: Install their units
+    - name: Install the units
       ansible.builtin.template:
         src: program.service.j2
         dest: "/etc/systemd/system/{{ item.name }}.service"
@@ -45,7 +41,7 @@
       loop: "{{ bookstore_programs }}"
       notify: Restart the programs
 
-    - name: Start them
+    - name: Start the programs
       ansible.builtin.systemd:
         name: "{{ item.name }}.service"
         enabled: true
@@ -61,16 +57,7 @@
         state: restarted
         daemon_reload: true
       loop: "{{ bookstore_programs }}"
+      when: not ansible_check_mode
 
-- name: Tell the mesh of them
-  hosts: mesh_server[0]
-  gather_facts: false
-  become: true
-  tasks:
-    - name: Apply the bookstore's resources
-      ansible.builtin.include_role:
-        name: mesh_server
-        tasks_from: resources.yml
-      vars:
-        mesh_server_resources:
-          - "{{ playbook_dir }}/resources.yaml"
+- name: Set up the mesh
+  ansible.builtin.import_playbook: ironmesh.mesh.site

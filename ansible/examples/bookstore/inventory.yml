@@ -1,9 +1,12 @@
 ---
-# Three bare hosts: put their addresses here.
+# Enter the addresses of three hosts, and put the executable meshctl beside this file.
 all:
   vars:
     ansible_user: root
-    mesh_binary: "{{ inventory_dir }}/../../../dist/meshctl"
+    ansible_pipelining: true
+    mesh_binary: "{{ inventory_dir }}/meshctl"
+    mesh_server_resources:
+      - "{{ inventory_dir }}/resources.yaml"
   children:
     mesh_server:
       hosts:

@@ -1,4 +1,4 @@
-# Which processes on which hosts are who, and which services they back.
+# Each Workload gives the processes of one user an identity, and lists their services.
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata:

@@ -1,20 +1,20 @@
 ---
 argument_specs:
-  main: &agent
-    short_description: Runs the Ironmesh agent and makes its host a member of the mesh.
+  main:
+    short_description: Installs and starts the Ironmesh agent, and joins the host to the mesh.
     options:
       mesh_agent_binary:
         type: path
-        description: The executable meshctl, on the machine that runs the playbook. Required unless mesh_package is set.
+        description: The executable meshctl on the control node. Defaults to mesh_binary. Required unless mesh_package is set.
       mesh_agent_hold_upgrades:
         type: bool
         default: false
-        description: A new package is installed, but only `meshctl upgrade` starts it. Needs mesh_package.
+        description: Installs a new package without starting it. `meshctl upgrade` starts it later. Needs mesh_package.
       mesh_agent_options:
         type: list
         elements: str
         default: []
-        description: Lines of /etc/ironmesh/agent.conf, as `meshctl agent --help` lists them without the dashes.
+        description: The lines of /etc/ironmesh/agent.conf. Each is an option of `meshctl agent` without the leading dashes.
       mesh_agent_host:
         type: str
         default: "{{ inventory_hostname }}"
@@ -23,21 +23,23 @@ argument_specs:
         type: list
         elements: str
         default: []
-        description: NAMESPACE/ACCOUNT that processes of this host may be, in addition to what it may already.
+        description: The service accounts (NAMESPACE/ACCOUNT) to grant to this host. Existing grants stay.
       mesh_agent_exclusive_service_accounts:
         type: bool
         default: false
-        description: Takes from the host every service account that mesh_agent_service_accounts does not list.
+        description: Revokes every service account of the host that mesh_agent_service_accounts does not list.
       mesh_agent_address:
         type: str
         default: ""
-        description: Address at which the host's services are reached; by default the one it joins from.
+        description: The address at which other hosts reach this host's services. Defaults to the address from which the host joins.
       mesh_agent_server:
         type: str
         default: "{{ groups['mesh_server'][0] }}"
-        description: Inventory name of the config server that makes the host's join token.
+        description: The inventory name of the config server that creates the host's join token.
       mesh_agent_ready_seconds:
         type: int
         default: 30
-        description: How long the agent may take to serve before the host counts as sick.
-  remove: *agent
+        description: The number of seconds to wait for the agent to become ready before the play fails.
+  remove:
+    short_description: Removes the host from the mesh, and deletes the agent's files.
+    options: {}

@@ -2,10 +2,10 @@
 - name: Require an executable or a package
   ansible.builtin.assert:
     that: mesh_agent_is_packaged or mesh_agent_binary | length > 0
-    fail_msg: set mesh_package to a package, or mesh_binary to the executable meshctl
+    fail_msg: Set mesh_package to a package, or mesh_binary to the executable meshctl.
     quiet: true
 
-- name: Look for a firewall program
+- name: Check whether nftables is installed
   ansible.builtin.stat:
     path: /usr/sbin/nft
   register: mesh_agent_nft
@@ -20,11 +20,11 @@
 - name: Require a package for held upgrades
   ansible.builtin.assert:
     that: mesh_agent_is_packaged
-    fail_msg: mesh_agent_hold_upgrades needs mesh_package, because only a package keeps the previous executable
-  when: mesh_agent_hold_upgrades
+    fail_msg: mesh_agent_hold_upgrades needs mesh_package, because only a package keeps the previous executable.
+  when: mesh_agent_hold_upgrades | bool
 
-# Before the package, whose script reads it.
-- name: Make the directory for configuration
+# Precedes the package, because the package's script reads the hold file.
+- name: Create /etc/ironmesh
   ansible.builtin.file:
     path: /etc/ironmesh
     state: directory
@@ -40,17 +40,17 @@
     owner: root
     group: root
     mode: "0644"
-  when: mesh_agent_hold_upgrades
+  when: mesh_agent_hold_upgrades | bool
 
 - name: Release held upgrades
   ansible.builtin.file:
     path: /etc/ironmesh/hold-upgrades
     state: absent
-  when: not mesh_agent_hold_upgrades
+  when: not mesh_agent_hold_upgrades | bool
 
 - name: Install the package
   ansible.builtin.include_role:
-    name: mesh_package
+    name: ironmesh.mesh.mesh_package
   when: mesh_agent_is_packaged
 
 - name: Install the executable
@@ -60,12 +60,23 @@
     owner: root
     group: root
     mode: "0755"
-    # What does not even run here must not replace what does.
+    # Keeps the installed executable if the new one cannot run on this host.
     validate: sh -c 'chmod 0700 "$0" && "$0" version >/dev/null' %s
   when: not mesh_agent_is_packaged
   notify: Restart the agent
 
-- name: Make directories for units and configuration
+# On a host that also runs a config server, the role mesh_server has already replaced the executable.
+- name: Check whether the agent runs a replaced executable
+  ansible.builtin.shell:
+    cmd: readlink "/proc/$(systemctl show --property MainPID --value ironmesh-agent.service)/exe"
+  register: mesh_agent_running
+  changed_when: mesh_agent_running.stdout == '/usr/local/bin/meshctl (deleted)'
+  failed_when: false
+  check_mode: false
+  when: not mesh_agent_is_packaged
+  notify: Restart the agent
+
+- name: Create the configuration directories
   ansible.builtin.file:
     path: "{{ item }}"
     state: directory
@@ -77,9 +88,9 @@
     - /etc/sysusers.d
     - /etc/tmpfiles.d
 
-- name: Install the units and the agent's user
+- name: Install the systemd files
   ansible.builtin.copy:
-    src: "{{ role_path }}/../../../systemd/{{ item.src }}"
+    src: "{{ item.src }}"
     dest: "{{ item.dest }}"
     owner: root
     group: root
@@ -109,12 +120,12 @@
       dest: /etc/systemd/system/ironmesh-agent.service
   loop_control:
     label: "{{ item.dest }}"
-  # The package has all but the sysctls.
+  # The package contains all of these files except the sysctl settings.
   when: not mesh_agent_is_packaged or item.src is search('sysctl')
   register: mesh_agent_units
   notify: Restart the agent
 
-- name: Look whether programs ask systemd-resolved without DNS
+- name: Check whether NSS queries systemd-resolved
   ansible.builtin.command:
     cmd: grep -Eq '^\s*hosts:.*\sresolve(\s|$)' /etc/nsswitch.conf
   register: mesh_agent_resolved
@@ -122,7 +133,7 @@
   failed_when: false
   check_mode: false
 
-- name: Make a directory for options of systemd-resolved
+- name: Create the drop-in directory of systemd-resolved
   ansible.builtin.file:
     path: /etc/systemd/resolved.conf.d
     state: directory
@@ -131,9 +142,9 @@
     mode: "0755"
   when: mesh_agent_resolved.rc == 0
 
-- name: Let systemd-resolved ask for names of one label
+- name: Let systemd-resolved send single-label names to DNS
   ansible.builtin.copy:
-    src: "{{ role_path }}/../../../systemd/ironmesh-resolved.conf"
+    src: ironmesh-resolved.conf
     dest: /etc/systemd/resolved.conf.d/ironmesh.conf
     owner: root
     group: root
@@ -141,13 +152,13 @@
   when: mesh_agent_resolved.rc == 0
   notify: Restart systemd-resolved
 
-- name: Make the user and the state directory
+- name: Create the user and the state directory
   ansible.builtin.shell:
     cmd: systemd-sysusers ironmesh-agent.conf && systemd-tmpfiles --create ironmesh-agent.conf
   changed_when: mesh_agent_units is changed
   when: not ansible_check_mode
 
-- name: Let apps see their callers
+- name: Apply the sysctl settings that preserve client addresses
   ansible.builtin.command:
     argv: [/lib/systemd/systemd-sysctl, /etc/sysctl.d/ironmesh-agent.conf]
   changed_when: mesh_agent_units is changed
@@ -162,15 +173,15 @@
     validate: "{{ mesh_agent_executable }} agent --check-config %s"
   notify: Restart the agent
 
-- name: Look whether the host has joined
+- name: Check whether the host has joined
   ansible.builtin.stat:
     path: /var/lib/ironmesh/agent/host.json
   register: mesh_agent_joined
 
-- name: Join
+- name: Join the mesh
   when: not mesh_agent_joined.stat.exists and not ansible_check_mode
   block:
-    - name: Make a join token
+    - name: Create a join token
       ansible.builtin.command:
         argv: >-
           {{
@@ -185,18 +196,18 @@
       changed_when: true
       no_log: true
 
-    # As the agent's user: its key is made here, and is its own from the first moment.
-    - name: Join by the token
+    # Runs as the agent's user, so that this user owns the host's key from its creation.
+    - name: Join with the token
       ansible.builtin.command:
         cmd: setpriv --reuid ironmesh --regid ironmesh --clear-groups meshctl join - --no-service
         stdin: "{{ (mesh_agent_token.stdout | from_json).token }}"
         creates: /var/lib/ironmesh/agent/host.json
       register: mesh_agent_join
-      # A module's arguments, standard input included, go into the host's journal.
+      # Ansible would log the module's arguments, including stdin, to the host's journal.
       no_log: true
       failed_when: false
 
-    - name: Stop if the host could not join
+    - name: Fail if the host could not join
       ansible.builtin.fail:
         msg: "{{ mesh_agent_join.stderr | default('meshctl join could not be run') }}"
       when: mesh_agent_join.rc | default(1) != 0
@@ -205,7 +216,7 @@
   ansible.builtin.command:
     argv: >-
       {{
-        ['meshctl', 'grant', 'set' if mesh_agent_exclusive_service_accounts else 'add', '-o', 'json', mesh_agent_host]
+        ['meshctl', 'grant', 'set' if mesh_agent_exclusive_service_accounts | bool else 'add', '-o', 'json', mesh_agent_host]
         + mesh_agent_service_accounts
       }}
   environment:
@@ -217,7 +228,7 @@
     - not ansible_check_mode
     - mesh_agent_service_accounts | length > 0 or mesh_agent_exclusive_service_accounts | bool
 
-# Only for the next boot: from now on the agent keeps the rules itself.
+# Not started now, because the running agent installs the rules itself.
 - name: Enable the redirect at boot
   ansible.builtin.systemd:
     name: ironmesh-redirect.service
@@ -225,7 +236,7 @@
     daemon_reload: "{{ mesh_agent_units.changed }}"
   when: not (ansible_check_mode and mesh_agent_units is changed)
 
-- name: Let the agent ask for names of containers
+- name: Enable the socket for container discovery
   ansible.builtin.systemd:
     name: ironmesh-containers.socket
     enabled: true
@@ -239,11 +250,11 @@
     state: started
   when: not (ansible_check_mode and mesh_agent_units is changed)
 
-- name: Apply restarts that are due
+- name: Run pending restarts
   ansible.builtin.meta: flush_handlers
 
-# The last task: a host that fails it is sick, and the roll stops here.
-- name: Wait until the agent serves
+# The health check of the rolling update: a failure stops the play.
+- name: Wait until the agent is ready
   ansible.builtin.command:
     cmd: meshctl status --agent -o json
   register: mesh_agent_status

@@ -1,5 +1,5 @@
 ---
-# The host's files decide, not mesh_package: this run may lack the variables of the installation.
+# Detects the kind of installation from the host's files, because this run may not set mesh_package.
 - name: Look for the executable
   ansible.builtin.stat:
     path: /usr/local/bin/meshctl

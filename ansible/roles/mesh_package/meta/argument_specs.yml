@@ -6,4 +6,4 @@ argument_specs:
       mesh_package:
         type: str
         required: true
-        description: A .deb or .rpm on the machine that runs the playbook, or a package of the host's repositories.
+        description: A .deb or .rpm file on the control node, or the name of a package in the host's repositories.

@@ -26,7 +26,7 @@
         install_recommends: false
       when: mesh_package is search('[.]deb$')
 
-    # A file of the build is unsigned. It comes from the machine that runs the playbook, as the executable would.
+    # A locally built package is unsigned. It comes from the control node, which the host trusts already.
     - name: Install the .rpm
       ansible.builtin.dnf:
         name: "{{ mesh_package_copy }}"

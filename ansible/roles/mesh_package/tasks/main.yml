@@ -1,6 +1,6 @@
 ---
 # The package's own script upgrades a running agent in place and restarts a running server, so no handler is notified.
-- name: Install the package from a repository of the host
+- name: Install the package from the host's repositories
   ansible.builtin.package:
     name: "{{ mesh_package }}"
     state: present

@@ -6,6 +6,6 @@
     daemon_reload: true
   when: not ansible_check_mode
 
-- name: Forget the unit
+- name: Reload systemd
   ansible.builtin.systemd:
     daemon_reload: true

@@ -1,24 +1,44 @@
 ---
 argument_specs:
-  main: &server
-    short_description: Runs the Ironmesh config server.
+  main:
+    short_description: Installs and starts an Ironmesh config server.
     options:
       mesh_server_binary:
         type: path
-        description: The executable meshctl, on the machine that runs the playbook. Required unless mesh_package is set.
+        description: The executable meshctl on the control node. Defaults to mesh_binary. Required unless mesh_package is set.
       mesh_server_options:
         type: list
         elements: str
         default: []
-        description: Lines of /etc/ironmesh/server.conf, as `meshctl server --help` lists them without the dashes.
+        description: The lines of /etc/ironmesh/server.conf. Each is an option of `meshctl server` without the leading dashes.
+      mesh_server_cluster: &cluster
+        type: list
+        elements: str
+        description: The inventory names of all config servers of this mesh. Defaults to the group mesh_server. Several servers need Consul.
+      mesh_server_consul_token:
+        type: str
+        default: ""
+        no_log: true
+        description: The ACL token for Consul. The role writes it to /etc/ironmesh/consul-token, and adds the option consul-token-file.
+  resources:
+    short_description: Applies resources to the mesh. Run it on one config server.
+    options:
       mesh_server_resources:
         type: list
         elements: path
-        default: []
-        description: Files of resources, on the machine that runs the playbook, that the mesh is to have.
+        description:
+          - Resource files on the control node.
+          - A resource that an earlier run applied is deleted when it is no longer in these files.
+          - If the variable is undefined, the role applies and deletes nothing.
+      mesh_server_cluster: *cluster
+  context:
+    short_description: Prints where the operator's context is, and how to log in.
+    options:
+      mesh_server_cluster: *cluster
+  remove:
+    short_description: Stops and removes a config server.
+    options:
       mesh_server_purge:
         type: bool
         default: false
-        description: Whether removal takes the CA, the database and the operator's token as well.
-  resources: *server
-  remove: *server
+        description: Also deletes the CA, the embedded database and the server's user. Data in Consul stays.

@@ -2,12 +2,19 @@
 - name: Require an executable or a package
   ansible.builtin.assert:
     that: mesh_server_is_packaged or mesh_server_binary | length > 0
-    fail_msg: set mesh_package to a package, or mesh_binary to the executable meshctl
+    fail_msg: Set mesh_package to a package, or mesh_binary to the executable meshctl.
     quiet: true
+
+- name: Require Consul for several servers
+  ansible.builtin.assert:
+    that: mesh_server_options | select('match', ' *registry +consul *$') | list | length > 0
+    fail_msg: Several config servers need a shared store. Add `registry consul` to mesh_server_options.
+    quiet: true
+  when: mesh_server_others | length > 0
 
 - name: Install the package
   ansible.builtin.include_role:
-    name: mesh_package
+    name: ironmesh.mesh.mesh_package
   when: mesh_server_is_packaged
 
 - name: Install the executable
@@ -17,12 +24,12 @@
     owner: root
     group: root
     mode: "0755"
-    # What does not even run here must not replace what does.
+    # Keeps the installed executable if the new one cannot run on this host.
     validate: sh -c 'chmod 0700 "$0" && "$0" version >/dev/null' %s
   when: not mesh_server_is_packaged
   notify: Restart the server
 
-- name: Make directories for units and configuration
+- name: Create the configuration directories
   ansible.builtin.file:
     path: "{{ item }}"
     state: directory
@@ -34,9 +41,9 @@
     - /etc/tmpfiles.d
     - /etc/ironmesh
 
-- name: Install the unit and its user
+- name: Install the systemd files
   ansible.builtin.copy:
-    src: "{{ role_path }}/../../../systemd/{{ item.src }}"
+    src: "{{ item.src }}"
     dest: "{{ item.dest }}"
     owner: root
     group: root
@@ -54,11 +61,24 @@
   register: mesh_server_units
   notify: Restart the server
 
-- name: Make the user and the state directory
+- name: Create the user and the state directory
   ansible.builtin.shell:
     cmd: systemd-sysusers ironmesh-server.conf && systemd-tmpfiles --create ironmesh-server.conf
   changed_when: mesh_server_units is changed
   when: not ansible_check_mode
+
+# In check mode the server's user may not exist yet.
+- name: Install the token for Consul
+  ansible.builtin.copy:
+    content: "{{ mesh_server_consul_token }}"
+    dest: "{{ mesh_server_consul_token_file }}"
+    owner: "{{ omit if ansible_check_mode else 'ironmesh-server' }}"
+    group: root
+    mode: "0600"
+  when: mesh_server_consul_token | length > 0
+  no_log: true
+  diff: false
+  notify: Restart the server
 
 - name: Install the configuration
   ansible.builtin.template:
@@ -70,6 +90,17 @@
     validate: "{{ mesh_server_executable }} server --check-config %s"
   notify: Restart the server
 
+- name: Check whether this server has the CA
+  ansible.builtin.stat:
+    path: "{{ mesh_server_state }}/ca/root.pem"
+    get_checksum: false
+  register: mesh_server_ca
+  when: mesh_server_others | length > 0
+
+- name: Share the CA between the servers
+  ansible.builtin.include_tasks: ca.yml
+  when: mesh_server_others | length > 0 and not mesh_server_ca.stat.exists
+
 - name: Enable and start the server
   ansible.builtin.systemd:
     name: ironmesh-server.service
@@ -78,17 +109,17 @@
     daemon_reload: "{{ mesh_server_units.changed }}"
   when: not (ansible_check_mode and (mesh_server_units is changed or mesh_server_is_packaged))
 
-- name: Apply restarts that are due
+- name: Run pending restarts
   ansible.builtin.meta: flush_handlers
 
-- name: Wait until the server can be managed from here
+- name: Wait until the server accepts local administration
   ansible.builtin.wait_for:
-    path: /var/lib/ironmesh/server/local-access.json
+    path: "{{ mesh_server_state }}/local-access.json"
     timeout: 30
   when: not ansible_check_mode
 
-# Fails if the token expired or was revoked, and warns on stderr if it ends soon.
-- name: Look whether the login is valid
+# The command fails if the token is expired or revoked. It warns on stderr if the token expires soon.
+- name: Check whether the operator's token is valid
   ansible.builtin.command:
     cmd: meshctl operator list
   environment:
@@ -97,13 +128,15 @@
   changed_when: false
   failed_when: false
 
-# The token goes through a pipe: it is no argument and in no log.
-- name: Log in as the operator `ansible`
+# The pipe keeps the token out of command lines and logs. local-access.json has the URL on which the server listens.
+- name: Create an operator and log in
   ansible.builtin.shell:
     cmd: >-
-      meshctl operator create ansible --replace --ttl 366d --state-dir /var/lib/ironmesh/server
-      | meshctl login https://127.0.0.1:15010
-      --ca-sha256 "$(cat /var/lib/ironmesh/server/ca-sha256)"
+      set -o pipefail &&
+      meshctl operator create {{ mesh_server_operator }} --replace --ttl 366d --state-dir {{ mesh_server_state }}
+      | meshctl login "$(grep -o 'https://[^"]*' {{ mesh_server_state }}/local-access.json)"
+      --ca-sha256 "$(cat {{ mesh_server_state }}/ca-sha256)"
+    executable: /bin/bash
   environment:
     IRONMESH_CONFIG: "{{ mesh_server_contexts }}"
   register: mesh_server_new_login
@@ -115,7 +148,7 @@
     not ansible_check_mode and
     (mesh_server_login.rc != 0 or mesh_server_login.stderr is search('ends on'))
 
-- name: Wait until the server answers
+- name: Wait until the server responds
   ansible.builtin.command:
     cmd: meshctl status -o json
   environment:
@@ -125,6 +158,6 @@
   retries: 30
   delay: 1
   changed_when: false
-  # An agent that refused a configuration is not this server's illness.
+  # Ignores the exit code, which also reports agents that rejected a configuration.
   failed_when: mesh_server_status.stdout is not search('"version"')
   when: not ansible_check_mode

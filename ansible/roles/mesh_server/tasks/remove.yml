@@ -1,5 +1,5 @@
 ---
-# The host's files decide, not mesh_package: this run may lack the variables of the installation.
+# Detects the kind of installation from the host's files, because this run may not set mesh_package.
 - name: Look for the package
   ansible.builtin.stat:
     path: /usr/lib/systemd/system/ironmesh-server.service
@@ -22,22 +22,22 @@
     path: "{{ '/usr/lib' if mesh_server_package.stat.exists else '/etc' }}/systemd/system/ironmesh-agent.service"
   register: mesh_server_agent
 
-- name: Remove its files
+- name: Remove the server's files
   ansible.builtin.file:
     path: "{{ item }}"
     state: absent
   loop: >-
     {{
       ['/etc/systemd/system/ironmesh-server.service', '/etc/sysusers.d/ironmesh-server.conf',
-       '/etc/tmpfiles.d/ironmesh-server.conf', '/etc/ironmesh/server.conf', '/etc/ironmesh/resources', mesh_server_contexts]
+       '/etc/tmpfiles.d/ironmesh-server.conf', '/etc/ironmesh/server.conf', mesh_server_consul_token_file, mesh_server_contexts]
       + ([] if mesh_server_agent.stat.exists else ['/usr/local/bin/meshctl', '/etc/ironmesh'])
-      + (['/var/lib/ironmesh/server'] if mesh_server_purge else [])
-      + (['/var/lib/ironmesh'] if mesh_server_purge and not mesh_server_agent.stat.exists else [])
+      + ([mesh_server_state, mesh_server_record] if mesh_server_purge | bool else [])
+      + (['/var/lib/ironmesh'] if mesh_server_purge | bool and not mesh_server_agent.stat.exists else [])
     }}
-  notify: Forget the unit
+  notify: Reload systemd
 
-- name: Remove its user
+- name: Remove the server's user
   ansible.builtin.user:
     name: ironmesh-server
     state: absent
-  when: mesh_server_purge
+  when: mesh_server_purge | bool

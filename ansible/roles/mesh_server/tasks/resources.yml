@@ -1,30 +1,25 @@
 ---
-- name: Make a place for resources
-  ansible.builtin.file:
-    path: /etc/ironmesh/resources
-    state: directory
-    owner: root
-    group: root
-    mode: "0755"
-  when: mesh_server_resources | length > 0
+# An undefined list leaves the mesh unchanged. An empty list deletes the resources that earlier runs applied.
+- name: Manage the resources
+  when: mesh_server_resources is defined
+  block:
+    - name: Apply the listed resources and delete the dropped ones
+      ironmesh.mesh.resources:
+        names: "{{ mesh_server_resources }}"
+        contents: "{{ query('ansible.builtin.file', *mesh_server_resources, rstrip=false) }}"
+        record: "{{ mesh_server_record }}"
+        context_file: "{{ mesh_server_contexts }}"
+        executable: "{{ mesh_server_executable }}"
+      register: mesh_server_applied
 
-- name: Install resources
-  ansible.builtin.copy:
-    src: "{{ item }}"
-    dest: "/etc/ironmesh/resources/{{ item | basename }}"
-    owner: root
-    group: root
-    mode: "0644"
-    validate: "{{ mesh_server_executable }} validate -f %s"
-  loop: "{{ mesh_server_resources }}"
-
-# Also in check mode: it tells what would change, and the server checks it.
-- name: Apply resources
-  ansible.builtin.command:
-    cmd: meshctl apply -f /etc/ironmesh/resources -o json {{ '--dry-run' if ansible_check_mode else '--wait' }}
-  environment:
-    IRONMESH_CONFIG: "{{ mesh_server_contexts }}"
-  register: mesh_server_applied
-  changed_when: mesh_server_applied.stdout is search('"change":\s*"(created|configured)')
-  check_mode: false
-  when: mesh_server_resources | length > 0 and not (ansible_check_mode and (mesh_server_status | default({})) is skipped)
+    # Any server can be the first of the group in a later run.
+    - name: Copy the list of applied resources to the other servers
+      ansible.builtin.copy:
+        content: "{{ mesh_server_applied.record_text | string }}"
+        dest: "{{ mesh_server_record }}"
+        owner: root
+        group: root
+        mode: "0600"
+      delegate_to: "{{ item }}"
+      loop: "{{ mesh_server_others }}"
+      when: not ansible_check_mode

@@ -1,5 +1,5 @@
 ---
-# Takes the mesh off its hosts, agents first. The server's state (the CA, the database) goes only with -e mesh_server_purge=true.
+# Removes the agents, then the config servers. The CA and the database stay unless you pass -e mesh_server_purge=true.
 - name: Remove the agents
   hosts: mesh_agent
   gather_facts: false
@@ -9,15 +9,15 @@
   tasks:
     - name: Remove the agent
       ansible.builtin.include_role:
-        name: mesh_agent
+        name: ironmesh.mesh.mesh_agent
         tasks_from: remove.yml
 
-- name: Remove the config server
+- name: Remove the config servers
   hosts: mesh_server
   gather_facts: false
   become: true
   tasks:
     - name: Remove the server
       ansible.builtin.include_role:
-        name: mesh_server
+        name: ironmesh.mesh.mesh_server
         tasks_from: remove.yml

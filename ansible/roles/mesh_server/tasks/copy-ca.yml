@@ -1,0 +1,41 @@
+---
+# Copies the CA from mesh_server_ca_source to this server, through the control node.
+- name: Look for the list of applied resources
+  ansible.builtin.stat:
+    path: "{{ mesh_server_record }}"
+  delegate_to: "{{ mesh_server_ca_source }}"
+  register: mesh_server_source_record
+
+# root.pem is last: the next run repeats an interrupted copy, because that file is missing.
+- name: Read the CA and the list of applied resources
+  ansible.builtin.slurp:
+    src: "{{ item }}"
+  delegate_to: "{{ mesh_server_ca_source }}"
+  loop: >-
+    {{
+      ([mesh_server_record] if mesh_server_source_record.stat.exists else [])
+      + ['trust-domain', 'intermediate.pem', 'root.pem'] | map('regex_replace', '^', mesh_server_state ~ '/ca/') | list
+    }}
+  register: mesh_server_shared
+  no_log: true
+
+- name: Create the CA's directory
+  ansible.builtin.file:
+    path: "{{ mesh_server_state }}/ca"
+    state: directory
+    follow: false
+    owner: ironmesh-server
+    group: ironmesh-server
+    mode: "0700"
+
+# The unit gives the server's user ownership of its state directory before each start.
+- name: Write the CA and the list of applied resources
+  ansible.builtin.copy:
+    content: "{{ item.content | b64decode | string }}"
+    dest: "{{ item.item }}"
+    owner: root
+    group: root
+    mode: "0600"
+  loop: "{{ mesh_server_shared.results }}"
+  no_log: true
+  diff: false
